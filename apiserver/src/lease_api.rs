@@ -96,6 +96,8 @@ impl LeaseApi {
             lookup: Arc::clone(&lookup),
             credential_reads: Arc::default(),
             heartbeat: Arc::default(),
+            revocations: Arc::default(),
+            has_unstored_endpoints: Arc::default(),
             store: Arc::clone(&store),
             metrics: Arc::clone(&metrics),
             clock,
@@ -132,12 +134,7 @@ impl LeaseApi {
     /// Adds the resources to a server, and the readiness checks of the process.
     pub fn serve(self, server: ApiServiceBuilder) -> ApiServiceBuilder {
         let health = self.health;
-        let ControllerContext {
-            collections,
-            allocator,
-            ..
-        } = &self.context;
-        resources::serve(server, collections, self.leases, allocator, self.computed)
+        resources::serve(server, &self.context, self.leases, self.computed)
             .ready_check("dependencies", Arc::new(move || check(&health)))
     }
 }

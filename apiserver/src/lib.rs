@@ -26,6 +26,7 @@ pub mod past_bindings;
 pub mod proxy_traffic;
 pub mod replication;
 pub mod resources;
+pub mod revocations;
 pub mod serving_certificate;
 pub mod storage;
 pub mod usage;

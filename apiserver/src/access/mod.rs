@@ -288,6 +288,19 @@ impl HolderAccess {
         status.fallback_pools != listed
     }
 
+    /// Says which permission the holder lacked in the last check, if the lease is suspended.
+    pub(crate) fn why_suspended(&self, uid: &str) -> Option<String> {
+        let state = self.state.lock();
+        let entry = state.leases.get(uid)?;
+        Some(
+            entry
+                .suspension
+                .as_ref()?
+                .unmet
+                .describe_denial(&entry.claim),
+        )
+    }
+
     fn claim(&self, uid: &str) -> Option<Claim> {
         Some(self.state.lock().leases.get(uid)?.claim.clone())
     }

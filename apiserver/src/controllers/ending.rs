@@ -15,14 +15,47 @@ use crate::objects::lease::fields;
 use crate::objects::lease::status::{self, EndReason};
 
 impl ControllerContext {
+    /// Frees the slot of a lease, if it has one, and returns what its write must contain.
+    ///
+    /// `is_revoked` says that the lease is taken from its holder, who then loses its open tunnels too. So does the
+    /// holder of a suspended lease, who could otherwise keep them by releasing it in time.
+    pub(crate) async fn free_slot(
+        &self,
+        lease: &ProxyLease,
+        is_revoked: bool,
+    ) -> Result<TxnExtras, ApiError> {
+        let uid = fields::uid(lease);
+        let loses_tunnels = is_revoked || self.access.why_suspended(uid).is_some();
+        let revoked = loses_tunnels.then(|| self.login_of(lease)).flatten();
+        let Some((proxy_uid, token)) = revoked else {
+            return Ok(self.allocator.release(uid).await?);
+        };
+        // The releases of a proxy commit in their order. With this call before the release, and the record after it,
+        // the last record has the revocations of all earlier ones.
+        self.revocations.add(proxy_uid, token, self.clock.now());
+        let mut extras = self.allocator.release(uid).await?;
+        extras.ops.extend(self.revocations.put(proxy_uid));
+        Ok(extras)
+    }
+
+    /// The uid of a lease's proxy and its token there, unless that proxy is known to have one login for all.
+    fn login_of<'a>(&self, lease: &'a ProxyLease) -> Option<(&'a str, i64)> {
+        let status = lease.status.as_ref().filter(|_| status::has_proxy(lease))?;
+        let proxy_uid = &status.proxy.as_ref()?.uid;
+        let proxy = self.allocator.proxy(proxy_uid);
+        let may_have_logins = proxy.is_none_or(|proxy| proxy.has_login_per_lease());
+        may_have_logins.then_some((proxy_uid, status.last_token?))
+    }
+
     /// Frees the slot of a lease, and returns what its write must contain. When that commits, the log gets a line
     /// about the proxy that the lease had.
     async fn release(
         &self,
         lease: &ProxyLease,
         cause: &'static str,
+        is_revoked: bool,
     ) -> Result<TxnExtras, ApiError> {
-        let extras = self.allocator.release(fields::uid(lease)).await?;
+        let extras = self.free_slot(lease, is_revoked).await?;
         let ended = EndedBinding::of(lease, cause, None, self.clock.now());
         Ok(self.past_bindings.log().log_on_commit(ended, extras))
     }
@@ -35,7 +68,8 @@ impl ControllerContext {
         reason: EndReason<'_>,
     ) -> Result<bool, ApiError> {
         let key = fields::key(lease);
-        let extras = self.release(lease, reason.name()).await?;
+        let is_revoked = matches!(reason, EndReason::Revoked(_) | EndReason::AccessLost(_));
+        let extras = self.release(lease, reason.name(), is_revoked).await?;
         let mut ended = lease.clone();
         status::set_ended(&mut ended, reason, self.clock.now());
         match self.collections.leases.replace(ended, extras).await {
@@ -48,7 +82,7 @@ impl ControllerContext {
             Ok(Written::Conflict) => Ok(false),
             // A full store accepts only deletes.
             Err(error) if error.code() == StatusCode::INSUFFICIENT_STORAGE => {
-                self.remove_lease(lease, reason.name()).await
+                self.remove_lease(lease, reason.name(), is_revoked).await
             },
             Err(error) => Err(error),
         }
@@ -57,7 +91,8 @@ impl ControllerContext {
     /// Deletes the lease of a pod that has ended, and frees its slot in one transaction. Returns `false` if the lease was
     /// changed since it was read.
     pub async fn delete_lease(&self, lease: &ProxyLease) -> Result<bool, ApiError> {
-        self.remove_lease(lease, POD_ENDED).await
+        let is_revoked = false;
+        self.remove_lease(lease, POD_ENDED, is_revoked).await
     }
 
     /// Removes a lease from the store. `cause` is for the log. Returns `false` if the lease was changed since it was read.
@@ -65,9 +100,10 @@ impl ControllerContext {
         &self,
         lease: &ProxyLease,
         cause: &'static str,
+        is_revoked: bool,
     ) -> Result<bool, ApiError> {
         let key = fields::key(lease);
-        let extras = self.release(lease, cause).await?;
+        let extras = self.release(lease, cause, is_revoked).await?;
         // This comes before the write, so that a report which finds no lease still finds the proxy that it had.
         self.past_bindings.add(lease);
         match self.collections.leases.remove(lease, extras).await? {

@@ -39,7 +39,7 @@ impl ControllerContext {
         }
     }
 
-    fn is_in_outage(&self) -> bool {
+    pub(super) fn is_in_outage(&self) -> bool {
         self.heartbeat.outage(self.clock.elapsed()).is_some()
     }
 
@@ -83,11 +83,14 @@ impl ControllerContext {
         let was_drained = tracked
             .drain_deadline
             .is_some_and(|deadline| deadline <= lasts_until);
-        let reason = match status::phase(&lease) {
-            LeasePhase::Pending => EndReason::WaitTimedOut,
+        let denial = self.access.why_suspended(&tracked.key.uid);
+        let reason = match (status::phase(&lease), &denial) {
+            (LeasePhase::Pending, _) => EndReason::WaitTimedOut,
             _ if was_drained => EndReason::Revoked(REASON_DRAIN_TIMED_OUT),
             _ if is_in_outage => return Ok(()),
-            LeasePhase::Bound | LeasePhase::Expired | LeasePhase::Revoked => EndReason::Expired,
+            // A suspended lease cannot be renewed, so its ttl may end before its grace period.
+            (_, Some(why)) => EndReason::AccessLost(why),
+            (_, None) => EndReason::Expired,
         };
         // After a conflict the next batch has the lease again.
         self.end_lease(&lease, reason).await.map(drop)

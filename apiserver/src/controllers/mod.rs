@@ -26,6 +26,7 @@ mod waiting_leases;
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use aggregated_api::error::ApiError;
@@ -33,6 +34,7 @@ use aggregated_api::registry::TxnExtras;
 use aggregated_api::store::{Outcome, Store};
 use crawl_api::lease::ProxyLease;
 use futures::StreamExt;
+use http::StatusCode;
 use runtime_kit::clock::Clock;
 use runtime_kit::tasks::Spawner;
 use tokio::sync::Notify;
@@ -48,6 +50,7 @@ use crate::ended_leases::EndedLeases;
 use crate::metrics::Metrics;
 use crate::objects::Collections;
 use crate::past_bindings::PastBindings;
+use crate::revocations::Revocations;
 use crate::usage::Usage;
 
 /// The most transactions that one controller runs at a time.
@@ -68,6 +71,9 @@ pub struct ControllerContext {
     pub lookup: Arc<dyn ClusterLookup>,
     pub credential_reads: Arc<CredentialReads>,
     pub heartbeat: Arc<ClusterHeartbeat>,
+    pub revocations: Arc<Revocations>,
+    /// Whether the write of a `ProxyEndpoint` has failed, and has not been repeated yet.
+    pub has_unstored_endpoints: Arc<AtomicBool>,
     /// The store itself, for internal records. Objects are written through `collections`.
     pub store: Arc<dyn Store>,
     pub metrics: Arc<Metrics>,
@@ -150,7 +156,12 @@ impl ControllerContext {
 
     /// Logs a failure and waits before the next attempt.
     async fn back_off(&self, action: &str, error: &ApiError) {
-        tracing::warn!(%error, "{action} failed, trying again");
+        if error.code() == StatusCode::INSUFFICIENT_STORAGE {
+            // This lasts until somebody makes space, and the heartbeat warns of it once.
+            tracing::debug!(%error, "{action} failed, trying again");
+        } else {
+            tracing::warn!(%error, "{action} failed, trying again");
+        }
         self.clock.sleep(RETRY_DELAY).await;
     }
 }

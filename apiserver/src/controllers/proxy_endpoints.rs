@@ -9,14 +9,19 @@
 //!
 //! The allocator remembers a deleted `Proxy`, whose snapshot has no `info`, for as long as it has leases. After the
 //! last one, this controller deletes its `ProxyEndpoint` and its grants record.
+//!
+//! A full store refuses these writes, but leases still end in it. Lists then get `status.bindings` from the allocator,
+//! so that the machines learn of it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use aggregated_api::error::ApiError;
-use aggregated_api::registry::{TxnExtras, Written};
+use aggregated_api::registry::{TxnExtras, UnstoredChanges, Written};
 use aggregated_api::store::{Compare, Op};
 use crawl_api::conditions::api_time;
 use crawl_api::lease::denial;
+use crawl_api::logins::Bindings;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::{ProxyEndpoint, ProxyEndpointSpec, ProxyEndpointStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
@@ -64,19 +69,40 @@ impl ControllerContext {
                 }
                 continue;
             }
-            self.for_each(due, |context, (uid, urgent)| async move {
-                match context.sync_endpoint(&uid).await {
-                    Ok(EndpointWrite::UpToDate) => {},
-                    Ok(EndpointWrite::Retry) => context.allocator.retry_endpoint(&uid, urgent),
-                    Err(error) => {
-                        context.back_off("writing a ProxyEndpoint", &error).await;
-                        let is_urgent = true;
-                        context.allocator.retry_endpoint(&uid, is_urgent);
-                    },
-                }
-            })
-            .await;
+            self.sync_round(due).await;
         }
+    }
+
+    /// Writes the endpoints of these proxies, each of which comes with whether it is urgent.
+    async fn sync_round(&self, due: Vec<(Arc<str>, bool)>) {
+        let is_complete = &AtomicBool::new(true);
+        self.for_each(due, |context, (uid, urgent)| async move {
+            let is_urgent = match context.sync_endpoint(&uid).await {
+                Ok(EndpointWrite::UpToDate) => return,
+                Ok(EndpointWrite::Retry) => urgent,
+                Err(error) => {
+                    context
+                        .has_unstored_endpoints
+                        .store(true, Ordering::Relaxed);
+                    context.back_off("writing a ProxyEndpoint", &error).await;
+                    true
+                },
+            };
+            is_complete.store(false, Ordering::Relaxed);
+            context.allocator.retry_endpoint(&uid, is_urgent);
+        })
+        .await;
+        // A failed write is urgent, so this round has had all of them.
+        if is_complete.load(Ordering::Relaxed) {
+            self.has_unstored_endpoints.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// The present bindings of a proxy, if it is known to have a login for each lease.
+    fn bindings(&self, uid: &str) -> Option<Bindings> {
+        let mut bindings = self.allocator.login_bindings(uid)?;
+        self.revocations.mark(uid, &mut bindings);
+        Some(bindings)
     }
 
     /// Writes the grants record of a proxy, and then its `ProxyEndpoint`.
@@ -127,7 +153,10 @@ impl ControllerContext {
             return Ok(EndpointWrite::UpToDate);
         }
         let old_status = new.status.take().filter(|_| is_same_proxy);
-        new.status = Some(endpoint_status(proxy, old_status.as_ref()));
+        new.status = Some(ProxyEndpointStatus {
+            bindings: self.bindings(&proxy.uid),
+            ..endpoint_status(proxy, old_status.as_ref())
+        });
         new.spec.proxy_uid = proxy.uid.to_string();
         new.metadata.owner_references = Some(vec![owner(proxy)]);
         if let Some(info) = &proxy.info {
@@ -144,7 +173,7 @@ impl ControllerContext {
         })
     }
 
-    /// Deletes the `ProxyEndpoint` and the grants record of a deleted proxy without leases.
+    /// Deletes the `ProxyEndpoint` and the records of a deleted proxy without leases.
     async fn delete_endpoint(&self, proxy: &ProxySnapshot) -> Result<EndpointWrite, ApiError> {
         let Some(version) = self.allocator.removable_record(&proxy.uid) else {
             return Ok(EndpointWrite::Retry);
@@ -157,6 +186,7 @@ impl ControllerContext {
             extras.compares.push(compare);
             extras.ops.push(Op::Delete(key));
         }
+        extras.ops.extend(self.revocations.delete(&proxy.uid));
         let endpoints = &self.collections.endpoints;
         let existing = endpoints.get_latest(&proxy.namespace, &proxy.name).await?;
         let is_deleted = match existing.filter(|endpoint| endpoint.spec.proxy_uid == *proxy.uid) {
@@ -170,6 +200,7 @@ impl ControllerContext {
             return Ok(EndpointWrite::Retry);
         }
         self.allocator.confirm_record_removal(&proxy.uid);
+        self.revocations.forget(&proxy.uid);
         Ok(EndpointWrite::UpToDate)
     }
 
@@ -195,6 +226,19 @@ impl ControllerContext {
     }
 }
 
+impl UnstoredChanges<ProxyEndpoint> for ControllerContext {
+    fn may_exist(&self) -> bool {
+        self.store.is_full() || self.has_unstored_endpoints.load(Ordering::Relaxed)
+    }
+
+    /// After a start, there are no bindings until the proxy is listed, because the stored ones may be outdated.
+    fn apply(&self, endpoint: &mut ProxyEndpoint) {
+        if let Some(status) = &mut endpoint.status {
+            status.bindings = self.bindings(&endpoint.spec.proxy_uid);
+        }
+    }
+}
+
 /// The `Proxy` as the owner of its endpoint. Without an owner, Argo CD would take the copied labels for its own and try to prune
 /// the endpoint. The garbage collector ignores resources that cannot be deleted, so the endpoint still outlives its proxy.
 fn owner(proxy: &ProxySnapshot) -> OwnerReference {
@@ -207,7 +251,7 @@ fn owner(proxy: &ProxySnapshot) -> OwnerReference {
     }
 }
 
-/// The status that shows a proxy. A deleted proxy, which has no `info`, is shown as draining. `old` is the stored status
+/// The status that shows a proxy, without its bindings. A deleted proxy, which has no `info`, is shown as draining. `old` is the stored status
 /// of the same proxy.
 fn endpoint_status(
     proxy: &ProxySnapshot,
@@ -236,7 +280,7 @@ fn endpoint_status(
         observed_proxy_resource_version: info.resource_version.to_string(),
         exit_ip: info.exit_ip.as_ref().map(ToString::to_string),
         last_success_report_time: last_success(proxy, old),
-        bindings: proxy.bindings.clone(),
+        bindings: None,
     }
 }
 

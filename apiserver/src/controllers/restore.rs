@@ -46,6 +46,7 @@ impl ControllerContext {
             endpoint?;
         }
         self.restore_grants_records().await?;
+        self.revocations.restore(&*self.store).await?;
         let cooldowns = self.restore_cooldowns()?;
         self.restore_sites()?;
         self.restore_sessions().await?;

@@ -8,7 +8,7 @@ use aggregated_api::error::ApiError;
 use aggregated_api::registry::{TxnExtras, Written};
 use crawl_api::lease::{LeasePhase, ProxyLease};
 
-use super::ControllerContext;
+use super::{ControllerContext, RETRY_DELAY};
 use crate::allocator::lease::LeaseKey;
 use crate::objects::lease::{fields, status};
 
@@ -55,7 +55,13 @@ impl ControllerContext {
             match self.extend_lease(lease.clone()).await {
                 Ok(None) => return,
                 Ok(Some(changed)) => lease = changed,
-                Err(error) => self.back_off("extending a lease", &error).await,
+                Err(error) => {
+                    self.back_off("extending a lease", &error).await;
+                    // No lease expires meanwhile, so it is enough to try again afterwards.
+                    while self.is_in_outage() {
+                        self.clock.sleep(RETRY_DELAY).await;
+                    }
+                },
             }
         }
     }

@@ -3,7 +3,7 @@
 //! To add a resource:
 //!
 //! 1. Declare its type in a module of `crates/crawl-api/src/lib.rs`, like `lease.rs`.
-//! 2. Add its collection to [`Collections`], and a line to [`serve`].
+//! 2. Add its collection to [`Collections`](crate::objects::Collections), and a line to [`serve`].
 //! 3. If clients may write it, add a folder with its strategies, like [`proxyleases`], and build the resource in
 //!    `lease_api.rs`. If the server writes it, add a controller, like `controllers/proxy_endpoints.rs`, and start it
 //!    in `controllers/mod.rs`.
@@ -32,9 +32,8 @@ use crawl_api::usage::{PoolUsage, ProxyUsage};
 
 use self::proxyleases::LeaseStrategy;
 use self::proxymetrics::MetricsStrategy;
-use crate::allocator::Allocator;
 use crate::cluster::cache::{ClusterCache, WatchState};
-use crate::objects::Collections;
+use crate::controllers::ControllerContext;
 
 /// The most values in a request. The largest valid lease has about 10,000. At this limit, the most wasteful request takes
 /// well under 100 MB of memory.
@@ -81,7 +80,9 @@ pub fn needs_leader(request: &Attributes) -> bool {
                 &**resource,
                 "leaseadmissions" | "leasedemands" | "proxymetrics" | "proxyusages" | "poolusages"
             );
-            is_computed || !matches!(&**verb, "get" | "list" | "watch")
+            // In a full store, only the leader knows which logins have ended.
+            let lists_bindings = resource == "proxyendpoints" && verb == "list";
+            is_computed || lists_bindings || !matches!(&**verb, "get" | "list" | "watch")
         },
         Attributes::NonResource { .. } => false,
     }
@@ -91,11 +92,17 @@ pub fn needs_leader(request: &Attributes) -> bool {
 /// computed for each request.
 pub fn serve(
     server: ApiServiceBuilder,
-    collections: &Collections,
+    context: &ControllerContext,
     leases: Resource<ProxyLease>,
-    allocator: &Allocator,
     computed: ComputedResources,
 ) -> ApiServiceBuilder {
+    let ControllerContext {
+        collections,
+        allocator,
+        ..
+    } = context;
+    let endpoints =
+        Resource::new(collections.endpoints.clone()).unstored_changes(Arc::new(context.clone()));
     server
         .max_values(MAX_VALUES)
         .computed_resource(computed.demands)
@@ -104,7 +111,7 @@ pub fn serve(
         .computed_resource(computed.proxy_usages)
         .computed_resource(computed.pool_usages)
         .resource(leases)
-        .resource(Resource::new(collections.endpoints.clone()))
+        .resource(endpoints)
         .resource(proxycooldowns::resource(
             collections.cooldowns.clone(),
             allocator.clone(),

@@ -23,8 +23,6 @@ pub struct ProxySnapshot {
     pub active_leases: usize,
     /// When a holder last reported a successful request to this process.
     pub last_success: Option<Timestamp>,
-    /// `None` unless each lease has its own login.
-    pub bindings: Option<Bindings>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +47,6 @@ impl State {
             return SnapshotResult::RecordOutdated;
         }
         let (namespace, name) = proxy.namespace_and_name();
-        let has_logins = proxy.info().is_some_and(ProxyInfo::has_login_per_lease);
         SnapshotResult::Current(Box::new(ProxySnapshot {
             uid: Arc::clone(proxy.uid()),
             namespace: Arc::clone(namespace),
@@ -57,7 +54,6 @@ impl State {
             info: proxy.info().cloned(),
             active_leases: proxy.usage().active_leases(),
             last_success: proxy.last_success(),
-            bindings: if has_logins { self.bindings(uid) } else { None },
         }))
     }
 

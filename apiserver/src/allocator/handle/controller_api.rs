@@ -298,6 +298,17 @@ impl Allocator {
         self.0.read().snapshot(proxy_uid)
     }
 
+    /// The bindings of a proxy, if it is known to have a login for each lease.
+    pub(crate) fn login_bindings(&self, proxy_uid: &str) -> Option<crawl_api::logins::Bindings> {
+        let state = self.0.read();
+        let has_logins = state
+            .proxies()
+            .by_uid(proxy_uid)?
+            .info()?
+            .has_login_per_lease();
+        has_logins.then(|| state.bindings(proxy_uid))?
+    }
+
     #[cfg(test)]
     pub(crate) fn bindings(&self, proxy_uid: &str) -> Option<crawl_api::logins::Bindings> {
         self.0.read().bindings(proxy_uid)

@@ -27,7 +27,8 @@ impl DeleteStrategy<ProxyLease> for LeaseStrategy {
         let key = fields::key(old);
         Ok(match status::phase(old) {
             LeasePhase::Bound => {
-                let extras = self.allocator.release(&key.uid).await?;
+                let is_revoked = !status::is_held_by(old, &ctx.user.name);
+                let extras = self.context.free_slot(old, is_revoked).await?;
                 let ended = EndedBinding::of(old, DELETED, Some(&ctx.user.name), ctx.now);
                 self.past_bindings.log().log_on_commit(ended, extras)
             },
@@ -47,6 +48,11 @@ impl DeleteStrategy<ProxyLease> for LeaseStrategy {
         if !status::has_ended(lease) {
             status::set_ended(lease, EndReason::Released, ctx.now);
         }
+    }
+
+    /// No lease expires in a full store, so nothing else would free the slot and end the login.
+    fn skips_finalizers_in_full_store(&self) -> bool {
+        true
     }
 }
 

@@ -29,7 +29,8 @@ impl LeaseStrategy {
     ) -> Result<TxnExtras, ApiError> {
         self.past_bindings.add(before);
         let key = fields::key(lease);
-        let release = self.allocator.release(&key.uid).await?;
+        let is_revoked = status::has_ended(lease) && !status::is_held_by(before, &ctx.user.name);
+        let release = self.context.free_slot(before, is_revoked).await?;
         let slot = joined(release, self.usage.keep_last_counts(&key));
         let afterwards = TxnExtras::with_hook(PendingRelease {
             allocator: self.allocator.clone(),
