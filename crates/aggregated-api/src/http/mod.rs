@@ -6,6 +6,7 @@ mod body;
 mod compress;
 mod documents;
 mod filters;
+mod gate;
 mod handlers;
 mod health;
 pub(crate) mod request;
@@ -16,5 +17,6 @@ mod watch;
 
 pub(crate) use self::filters::panic::catch_panic;
 pub(crate) use self::filters::websocket::{AcceptedWebSocket, EventMessages, WebSocketSlot};
+pub use self::gate::RequestGate;
 pub use self::health::ReadyCheck;
 pub use self::service::{ApiService, ApiServiceBuilder};

@@ -19,6 +19,7 @@ use serde_json::json;
 use super::batch::ItemCounter;
 use super::documents::{Documents, only_get};
 use super::filters::deadline::Deadline;
+use super::gate::RequestGate;
 use super::health::Health;
 use super::request::{RequestInfo, ResourceRequest};
 use super::response::{HandlerResult, raw_json};
@@ -44,6 +45,7 @@ pub(super) struct Router {
     pub(super) batch_items: ItemCounter,
     pub(super) authorizer: Arc<dyn Authorizer>,
     pub(super) namespaces: Arc<dyn NamespaceLifecycle>,
+    pub(super) gate: Option<Arc<dyn RequestGate>>,
     pub(super) admission: Option<Arc<ValidatingAdmission>>,
     pub(super) clock: Arc<dyn Clock>,
     /// The largest number of JSON values in a body.
@@ -124,6 +126,9 @@ pub(super) async fn route(
     router.check_started()?;
     if request.parts.method == Method::HEAD && router.kinds.get(resource_request).is_some() {
         return Err(ApiError::method_not_allowed());
+    }
+    if let Some(gate) = &router.gate {
+        gate.pass(&info.attributes()).await?;
     }
     router.resource(resource_request, request).await
 }

@@ -33,6 +33,7 @@ use super::filters::response_format::format_response;
 use super::filters::shared::filter;
 use super::filters::warnings::add_warnings;
 use super::filters::websocket::accept_websocket;
+use super::gate::RequestGate;
 use super::health::{Health, ReadyCheck};
 use super::router::{Kinds, METRICS, RegisteredKind, Router, VERSION, route};
 use crate::admission::{NamespaceLifecycle, ValidatingAdmission};
@@ -48,6 +49,7 @@ pub struct ApiServiceBuilder {
     authenticator: Arc<dyn Authenticator>,
     authorizer: Arc<dyn Authorizer>,
     namespaces: Arc<dyn NamespaceLifecycle>,
+    gate: Option<Arc<dyn RequestGate>>,
     admission: Option<Arc<ValidatingAdmission>>,
     clock: Arc<dyn Clock>,
     kinds: Vec<Arc<dyn AnyResource>>,
@@ -75,6 +77,7 @@ impl ApiService {
             authenticator,
             authorizer,
             namespaces,
+            gate: None,
             admission: None,
             clock,
             kinds: Vec::new(),
@@ -98,6 +101,13 @@ impl ApiServiceBuilder {
     #[must_use]
     pub fn computed_resource<T: Object>(mut self, resource: ComputedResource<T>) -> Self {
         self.kinds.push(Arc::new(resource));
+        self
+    }
+
+    /// Makes every authorized request for API objects wait for `gate`.
+    #[must_use]
+    pub fn request_gate(mut self, gate: Arc<dyn RequestGate>) -> Self {
+        self.gate = Some(gate);
         self
     }
 
@@ -164,6 +174,7 @@ impl ApiServiceBuilder {
             metrics: registry.clone(),
             authorizer: Arc::clone(&self.authorizer),
             namespaces: self.namespaces,
+            gate: self.gate,
             admission: self.admission,
             max_values: self.max_values,
             clock: Arc::clone(&self.clock),
