@@ -38,7 +38,7 @@ pub struct StoreCache {
     kinds: RwLock<HashMap<String, Arc<KindCache>>>,
     /// Bytes of the stored objects, by namespace.
     stored_bytes: Mutex<Shares>,
-    /// The limits on the history of each kind.
+    /// The limits on the history.
     limits: HistoryLimits,
     /// The cache has all changes up to this revision.
     revision: watch::Sender<Revision>,
@@ -152,8 +152,19 @@ impl StoreCache {
             .iter()
             .map(|(prefix, kind)| (Arc::clone(kind), by_kind.remove(prefix.as_str())))
             .collect();
+        let mut histories = Vec::with_capacity(kinds.len());
         for (kind, changes) in kinds {
             kind.apply(revision, changes.unwrap_or_default());
+            histories.push((kind.history_bytes(), kind));
+        }
+        // The kind with the largest history pays for an excess, so that a busy kind does not end
+        // the watches of a quiet one.
+        let total: usize = histories.iter().map(|(bytes, _)| bytes).sum();
+        let excess = total.saturating_sub(self.limits.bytes);
+        if excess > 0
+            && let Some((bytes, kind)) = histories.iter().max_by_key(|(bytes, _)| *bytes)
+        {
+            kind.shorten_history(bytes.saturating_sub(excess));
         }
     }
 
@@ -300,6 +311,33 @@ mod tests {
             changes.mark_unchanged();
             assert_eq!(kind.snapshot().revision, store.revision());
         }
+    }
+
+    #[tokio::test]
+    async fn all_kinds_share_the_memory_of_the_history_and_a_quiet_one_keeps_its_changes() {
+        let limits = HistoryLimits {
+            changes: 1000,
+            bytes: 100_000,
+        };
+        let store: Arc<dyn Store> = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
+        let cache = StoreCache::start_with(Arc::clone(&store), limits)
+            .await
+            .unwrap();
+        let start = store.revision();
+        let value = format!(r#"{{"metadata":{{}},"filler":"{}"}}"#, "x".repeat(2000));
+        let mut kinds = Vec::new();
+        for (kind, changes) in [("quiet", 3), ("busy", 50), ("busier", 60)] {
+            let prefix = format!("/registry/g/{kind}/");
+            kinds.push(cache.kind(&prefix));
+            for _ in 0..changes {
+                let put = Op::Put(format!("{prefix}n").into(), value.clone().into());
+                store.txn(Vec::new(), vec![put]).await.unwrap();
+                cache.wait_until_fresh().await.unwrap();
+            }
+        }
+        let total: usize = kinds.iter().map(|kind| kind.history_bytes()).sum();
+        assert!(total <= limits.bytes, "{total}");
+        assert!(kinds[0].has_history_after(start));
     }
 
     #[tokio::test]

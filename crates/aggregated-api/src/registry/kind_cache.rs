@@ -10,13 +10,13 @@ use tokio::sync::watch;
 use super::entry::Entry;
 use crate::store::Revision;
 
-/// How many changes of each kind the cache keeps, so that watches can resume. It always keeps the latest change. Older
+/// How many changes the cache keeps, so that watches can resume. It always keeps the latest change of each kind. Older
 /// changes are read from the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryLimits {
-    /// Maximum number of changes.
+    /// Maximum number of changes of each kind.
     pub changes: usize,
-    /// Maximum memory of the changes, in bytes. An object that two changes share counts twice.
+    /// Maximum memory of the changes of all kinds together, in bytes. An object that two changes share counts twice.
     pub bytes: usize,
 }
 
@@ -24,7 +24,7 @@ impl Default for HistoryLimits {
     fn default() -> Self {
         Self {
             changes: 16_384,
-            bytes: 48 * 1024 * 1024,
+            bytes: 32 * 1024 * 1024,
         }
     }
 }
@@ -97,13 +97,15 @@ pub(crate) struct NewChanges {
     pub(crate) revision: Revision,
 }
 
-/// Numbers of objects.
+/// Numbers of objects, and their size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ObjectCounts {
     /// Including the terminating ones.
     pub all: usize,
     /// Those that finalizers keep after their deletion.
     pub terminating: usize,
+    /// The estimated memory of all of them in the cache, in bytes.
+    pub memory: usize,
 }
 
 struct State {
@@ -124,6 +126,7 @@ impl State {
         if let Some(entry) = &entry {
             let counts = self.counts.entry(entry.namespace.clone()).or_default();
             counts.all += 1;
+            counts.memory += entry.memory();
             if entry.is_terminating {
                 counts.terminating += 1;
             }
@@ -136,6 +139,7 @@ impl State {
             && let Some(counts) = self.counts.get_mut(&before.namespace)
         {
             counts.all -= 1;
+            counts.memory -= before.memory();
             if before.is_terminating {
                 counts.terminating -= 1;
             }
@@ -253,6 +257,18 @@ impl KindCache {
         // The lock is released first, because freeing many objects takes long.
         drop(state);
         drop(dropped);
+    }
+
+    pub(super) fn history_bytes(&self) -> usize {
+        self.state.read().history_bytes
+    }
+
+    /// Drops the oldest changes until the others take at most `bytes`. The latest change always stays.
+    pub(super) fn shorten_history(&self, bytes: usize) {
+        let mut state = self.state.write();
+        while state.history.len() > 1 && state.history_bytes > bytes {
+            state.pop_oldest();
+        }
     }
 
     /// Adds an object that was stored before the cache started.

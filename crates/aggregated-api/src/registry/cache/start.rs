@@ -35,7 +35,7 @@ impl StoreCache {
         Self::start_with(store, HistoryLimits::default()).await
     }
 
-    /// Starts the cache like [`Self::start`], with these limits on the history of each kind.
+    /// Starts the cache like [`Self::start`], with these limits on the history.
     ///
     /// # Errors
     /// As [`Self::start`].
