@@ -7,20 +7,22 @@ mod file;
 pub mod socket;
 
 use std::fs::File;
-use std::io::{IsTerminal, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use aggregated_api::store::Store;
 use aggregated_api::store::etcd::EtcdStore;
 use aggregated_api::store::redb::RedbStore;
-use aggregated_api::store::snapshot::RestoreError;
+use aggregated_api::store::snapshot::{RestoreError, Snapshot};
 use aggregated_api::store::transform::ValueTransformer;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use runtime_kit::clock::Clock;
 use runtime_kit::shell;
+use tokio::io::{AsyncWrite, BufWriter};
 
-use self::file::Backup;
+use self::file::{BUFFER_BYTES, Summary, UnreadableBackup};
 use crate::args::{StoreArgs, StoreUrl};
 use crate::{data_format, storage};
 
@@ -68,15 +70,23 @@ impl Command {
                 let backup = write_backup(&store, file.as_deref(), clock).await?;
                 Ok(format!("wrote a {backup}"))
             },
-            Self::CheckBackup { file } => Ok(format!("a complete {}", read(file.as_deref())?)),
+            Self::CheckBackup { file } => {
+                let backup = read(file.as_deref(), |_, _| ()).await?;
+                Ok(format!("a complete {backup}"))
+            },
             Self::Restore {
                 store,
                 file,
                 replace,
             } => {
-                let backup = read(file.as_deref())?;
-                check_readable(&backup, &store)?;
-                restore(&backup, &store, replace, clock).await?;
+                let mut values = Vec::new();
+                let backup = read(file.as_deref(), |key, value| values.push((key, value))).await?;
+                let encryption = storage::encryption(&store)?;
+                for (key, value) in &values {
+                    check_readable(&encryption, key, value.clone())?;
+                }
+                let revision = backup.revision;
+                restore(&Snapshot { revision, values }, &store, replace, clock).await?;
                 Ok(format!("restored the {backup}"))
             },
         }
@@ -87,107 +97,122 @@ async fn write_backup(
     args: &StoreArgs,
     path: Option<&Path>,
     clock: &dyn Clock,
-) -> anyhow::Result<Backup> {
-    let mut stdout = std::io::stdout();
-    ensure!(
-        path.is_some() || !stdout.is_terminal(),
-        "a terminal would change the backup: redirect the output or use --file, and run kubectl exec without -t"
-    );
-    let file = take_backup(args, clock).await?;
-    let backup = Backup::decode(&file).map_err(|_| {
-        anyhow!("the server did not send a complete backup: see its log, and try again")
-    })?;
-    if args.encryption_provider_config.is_some() {
-        check_readable(&backup, args)?;
-    }
-    if let Some(path) = path {
-        write_new_file(path, &file).with_context(|| format!("--file={}", path.display()))?;
-    } else {
-        stdout
-            .write_all(&file)
-            .and_then(|()| stdout.flush())
-            .context("the backup cannot be written")?;
-    }
-    Ok(backup)
-}
-
-/// Gets the content of a backup: from the server that has the embedded store open, or else from the store itself.
-async fn take_backup(args: &StoreArgs, clock: &dyn Clock) -> anyhow::Result<Bytes> {
-    let backup = match &args.store {
-        StoreUrl::Memory => bail!(NO_MEMORY),
-        StoreUrl::Redb(path) => {
-            if let Some(file) = socket::receive(path).await? {
-                return Ok(file);
-            }
-            let context = || format!("--store=redb://{}", path.display());
-            let found = std::fs::metadata(path).with_context(context)?;
-            ensure!(found.len() > 0, "{}: the file is empty", context());
-            let store =
-                RedbStore::open_copy(path, storage::redb_options()).with_context(context)?;
-            Backup::of(&store, clock.now()).await?
-        },
-        StoreUrl::Etcd => {
-            let store = connect_etcd(args).await?.with_offset().await?;
-            let backup = Backup::of(&*store, clock.now()).await?;
-            ensure!(
-                !backup.snapshot.values.is_empty(),
-                "--etcd-prefix={} is empty: pass the prefix of the server",
-                args.etcd_prefix
-            );
-            backup
-        },
+) -> anyhow::Result<Summary> {
+    let Some(path) = path else {
+        ensure!(
+            !std::io::stdout().is_terminal(),
+            "a terminal would change the backup: redirect the output or use --file, and run kubectl exec without -t"
+        );
+        return take_backup(args, tokio::io::stdout(), clock).await;
     };
-    Ok(backup.encode())
-}
-
-fn write_new_file(path: &Path, content: &[u8]) -> anyhow::Result<()> {
-    let mut file = File::options()
+    let mut file = tokio::fs::File::options()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(path)
-        .context("name a new file in a folder that exists")?;
-    if let Err(error) = file.write_all(content).and_then(|()| file.sync_all()) {
-        std::fs::remove_file(path)?;
-        return Err(error.into());
-    }
-    Ok(())
-}
-
-fn read(path: Option<&Path>) -> anyhow::Result<Backup> {
-    let name = path.map_or_else(
-        || "standard input".to_owned(),
-        |path| format!("--file={}", path.display()),
-    );
-    let result = match path {
-        Some(path) => File::open(path).and_then(file::read_whole),
-        None if std::io::stdin().is_terminal() => {
-            bail!(
-                "pass the backup with --file or on standard input, and run kubectl exec without -t"
-            )
-        },
-        None => file::read_whole(std::io::stdin()),
+        .await
+        .context("name a new file in a folder that exists")
+        .with_context(|| format!("--file={}", path.display()))?;
+    let written = async {
+        let backup = take_backup(args, &mut file, clock).await?;
+        file.sync_all().await?;
+        Ok(backup)
     };
-    let file = result.with_context(|| name.clone())?;
-    Backup::decode(&file).context(name)
+    let result = written.await;
+    if result.is_err() {
+        std::fs::remove_file(path)?;
+    }
+    result
 }
 
-/// Checks that a server with these flags could start on the backup.
-fn check_readable(backup: &Backup, args: &StoreArgs) -> anyhow::Result<()> {
+/// Copies a backup to `destination`: from the server that has the embedded store open, or else from the store itself.
+async fn take_backup(
+    args: &StoreArgs,
+    destination: impl AsyncWrite + Unpin,
+    clock: &dyn Clock,
+) -> anyhow::Result<Summary> {
+    let destination = BufWriter::with_capacity(BUFFER_BYTES, destination);
     let encryption = storage::encryption(args)?;
-    for (key, value) in &backup.snapshot.values {
-        let plain = encryption
-            .transform_from_storage(key, value.clone())
-            .context("--encryption-provider-config must have the keys of the backup")?;
-        if **key == *data_format::KEY {
-            data_format::check(&plain.value)?;
-        }
+    let check = |key: Arc<str>, value| match args.encryption_provider_config {
+        Some(_) => check_readable(&encryption, &key, value),
+        None => Ok(()),
+    };
+    let store: Arc<dyn Store> = match &args.store {
+        StoreUrl::Memory => bail!(NO_MEMORY),
+        StoreUrl::Redb(path) => {
+            if let Some(server) = socket::connect(path).await? {
+                let copied = file::read(server, destination, check).await;
+                return copied.map_err(|error| match error.downcast::<UnreadableBackup>() {
+                    Ok(_) => anyhow!(
+                        "the server did not send a complete backup: see its log, and try again"
+                    ),
+                    Err(other) => other,
+                });
+            }
+            let context = || format!("--store=redb://{}", path.display());
+            let found = std::fs::metadata(path).with_context(context)?;
+            ensure!(found.len() > 0, "{}: the file is empty", context());
+            Arc::new(RedbStore::open_copy(path, storage::redb_options()).with_context(context)?)
+        },
+        StoreUrl::Etcd => {
+            let store = connect_etcd(args).await?.with_offset().await?;
+            ensure!(
+                store.list("", None, None, Some(0)).await?.more,
+                "--etcd-prefix={} is empty: pass the prefix of the server",
+                args.etcd_prefix
+            );
+            store
+        },
+    };
+    let (sender, receiver) = tokio::io::duplex(BUFFER_BYTES);
+    let (_, copied) = tokio::try_join!(
+        biased;
+        file::write(&*store, clock.now(), sender),
+        file::read(receiver, destination, check),
+    )?;
+    Ok(copied)
+}
+
+/// Checks the backup in a file or on standard input, and passes each key and its value to `visit`.
+async fn read(
+    path: Option<&Path>,
+    mut visit: impl FnMut(Arc<str>, Bytes),
+) -> anyhow::Result<Summary> {
+    let visit = |key, value| {
+        visit(key, value);
+        Ok(())
+    };
+    let Some(path) = path else {
+        ensure!(
+            !std::io::stdin().is_terminal(),
+            "pass the backup with --file or on standard input, and run kubectl exec without -t"
+        );
+        let checked = file::read(tokio::io::stdin(), tokio::io::sink(), visit).await;
+        return checked.context("standard input");
+    };
+    let name = || format!("--file={}", path.display());
+    let source = tokio::fs::File::open(path).await.with_context(name)?;
+    let checked = file::read(source, tokio::io::sink(), visit).await;
+    checked.with_context(name)
+}
+
+/// Checks that a server with this encryption could start on a value of a backup.
+fn check_readable(
+    encryption: &impl ValueTransformer,
+    key: &str,
+    value: Bytes,
+) -> anyhow::Result<()> {
+    let plain = encryption
+        .transform_from_storage(key, value)
+        .context("--encryption-provider-config must have the keys of the backup")?;
+    if key == data_format::KEY {
+        data_format::check(&plain.value)?;
     }
     Ok(())
 }
 
 async fn restore(
-    backup: &Backup,
+    snapshot: &Snapshot,
     args: &StoreArgs,
     replace: bool,
     clock: &dyn Clock,
@@ -197,7 +222,7 @@ async fn restore(
         StoreUrl::Redb(path) => {
             let destination = format!("--store=redb://{}", path.display());
             check_destination(path).with_context(|| destination.clone())?;
-            let restored = RedbStore::restore(path, &backup.snapshot, replace, clock.now());
+            let restored = RedbStore::restore(path, snapshot, replace, clock.now());
             let remedy = "add --replace to give up its content".to_owned();
             (restored, destination, remedy)
         },
@@ -209,7 +234,7 @@ async fn restore(
             );
             ensure!(!replace, "--replace is for the embedded store: {remedy}");
             let etcd = connect_etcd(args).await?;
-            let restored = etcd.restore(&backup.snapshot, clock.now()).await;
+            let restored = etcd.restore(snapshot, clock.now()).await;
             (restored, format!("--etcd-prefix={prefix}"), remedy)
         },
     };

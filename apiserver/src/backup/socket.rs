@@ -11,17 +11,12 @@ use std::time::Duration;
 
 use aggregated_api::store::Store;
 use anyhow::Context;
-use bytes::Bytes;
 use runtime_kit::clock::Clock;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 
-use super::file::Backup;
+use super::file;
 
-/// The longest time for sending a backup. They are sent one at a time, so a client that does not read delays the next
-/// one by this time.
-const SEND_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 fn path_of(database: &Path) -> PathBuf {
@@ -71,29 +66,19 @@ async fn send_next(
     store: &dyn Store,
     clock: &dyn Clock,
 ) -> anyhow::Result<()> {
-    let (mut client, _) = listener.accept().await?;
-    let backup = Backup::of(store, clock.now()).await?;
-    let content = backup.to_string();
-    let file = tokio::task::spawn_blocking(|| backup.encode()).await?;
-    tokio::time::timeout(SEND_TIMEOUT, client.write_all(&file)).await??;
-    tracing::info!(content, "a backup was sent");
+    let (client, _) = listener.accept().await?;
+    let content = file::write(store, clock.now(), client).await?;
+    tracing::info!(%content, "a backup was sent");
     Ok(())
 }
 
-/// Receives a backup from the server that has this database open. Returns `None` if no server listens.
-pub(super) async fn receive(database: &Path) -> anyhow::Result<Option<Bytes>> {
+/// Connects to the server that has this database open, which then sends a backup. Returns `None` if no server listens.
+pub(super) async fn connect(database: &Path) -> anyhow::Result<Option<UnixStream>> {
     let path = path_of(database);
-    let context = || format!("cannot read from {}", path.display());
-    let mut server = match UnixStream::connect(&path).await {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            return Err(error)
-                .context("run this as the user of the server")
-                .with_context(context);
-        },
-        Err(_) => return Ok(None),
-        Ok(server) => server,
-    };
-    let mut file = Vec::new();
-    server.read_to_end(&mut file).await.with_context(context)?;
-    Ok(Some(file.into()))
+    match UnixStream::connect(&path).await {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error)
+            .context("run this as the user of the server")
+            .with_context(|| format!("cannot read from {}", path.display())),
+        connected => Ok(connected.ok()),
+    }
 }

@@ -1,12 +1,36 @@
 //! Reads many records without holding all of them in memory.
 
+use std::pin::pin;
+
+use futures::{Stream, TryStreamExt, stream};
+
 use super::{Error, Record, Revision, Store};
 
 /// The most records that are read from the store at a time.
 const RECORDS_PER_PAGE: usize = 1000;
 
-/// Passes each record with this prefix to `read`, in key order. The records are as they were at the revision `at`. If that
-/// is `None`, each page has the latest state, so the caller should be the only one who writes these keys.
+/// The records with this prefix, in key order. They are as they were at the revision `at`. If that is `None`, each page has
+/// the latest state, so the caller should be the only one who writes these keys.
+pub fn read_pages<'a>(
+    store: &'a dyn Store,
+    prefix: &'a str,
+    at: Option<Revision>,
+) -> impl Stream<Item = Result<Vec<Record>, Error>> + Send + 'a {
+    stream::try_unfold(Some(prefix.to_owned()), move |from| async move {
+        let Some(from) = from else {
+            return Ok(None);
+        };
+        let page = store
+            .list(prefix, at, Some(&from), Some(RECORDS_PER_PAGE))
+            .await?;
+        // The smallest key after the last one is that key followed by a zero byte.
+        let last = page.records.last().filter(|_| page.more);
+        let next = last.map(|last| format!("{}\0", last.key));
+        Ok(Some((page.records, next)))
+    })
+}
+
+/// Passes each record of [`read_pages`] to `read`.
 ///
 /// # Errors
 /// The store fails, or `read` does.
@@ -16,16 +40,9 @@ pub async fn read_each(
     at: Option<Revision>,
     mut read: impl FnMut(Record) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let mut from: Option<String> = None;
-    loop {
-        let page = store
-            .list(prefix, at, from.as_deref(), Some(RECORDS_PER_PAGE))
-            .await?;
-        // The smallest key after the last one is that key followed by a zero byte.
-        from = page.records.last().map(|last| format!("{}\0", last.key));
-        page.records.into_iter().try_for_each(&mut read)?;
-        if !page.more {
-            return Ok(());
-        }
+    let mut pages = pin!(read_pages(store, prefix, at));
+    while let Some(records) = pages.try_next().await? {
+        records.into_iter().try_for_each(&mut read)?;
     }
+    Ok(())
 }
