@@ -11,24 +11,36 @@ use crate::options::validate_manager;
 /// Most bytes of all annotations together.
 pub(crate) const MAX_ANNOTATIONS_BYTES: u64 = 256 * 1024;
 
-/// Checks the name of a new object. `name_errors` has the additional rules of its kind.
+/// Checks the name of a new object, and its `generateName`. `name_errors` has the additional rules of its kind.
 pub(crate) fn validate_name(
-    name: &str,
-    name_errors: impl FnOnce(&str) -> Vec<String>,
+    meta: &ObjectMeta,
+    name_errors: impl Fn(&str) -> Vec<String>,
 ) -> Vec<FieldError> {
     const FIELD: &str = "metadata.name";
-    if name.is_empty() {
-        let why = "name or generateName is required";
-        return vec![FieldError::required(FIELD, why)];
+    let mut errors = Vec::new();
+    let mut check = |field: &str, given: &str, name: &str| {
+        let mut reasons = path_segment_errors(name);
+        if reasons.is_empty() {
+            reasons = name_errors(name);
+        }
+        let invalid = |why: &String| FieldError::invalid(field, &given, why);
+        errors.extend(reasons.iter().map(invalid));
+    };
+    let prefix = meta.generate_name.as_deref().unwrap_or_default();
+    if !prefix.is_empty() {
+        // More characters will follow, so a prefix may end with a dash.
+        let completed = prefix.strip_suffix('-').map(|start| format!("{start}a"));
+        let name = completed.as_deref().unwrap_or(prefix);
+        check("metadata.generateName", prefix, name);
     }
-    let mut reasons = path_segment_errors(name);
-    if reasons.is_empty() {
-        reasons = name_errors(name);
+    match meta.name.as_deref().unwrap_or_default() {
+        "" => errors.push(FieldError::required(
+            FIELD,
+            "name or generateName is required",
+        )),
+        name => check(FIELD, name, name),
     }
-    reasons
-        .iter()
-        .map(|why| FieldError::invalid(FIELD, &name, why))
-        .collect()
+    errors
 }
 
 /// Checks the metadata of an object, except its name.
@@ -177,6 +189,27 @@ pub(crate) fn validate_update(new: &ObjectMeta, old: &ObjectMeta) -> Vec<FieldEr
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_generate_name_has_the_rules_of_a_name_but_may_end_with_a_dash() {
+        let longest = "x".repeat(253);
+        let too_long = "x".repeat(300);
+        for (prefix, is_valid) in [
+            ("lease-", true),
+            (&*longest, true),
+            (&*too_long, false),
+            ("Lease-", false),
+            ("a/b", false),
+        ] {
+            let meta = ObjectMeta {
+                name: Some("a".into()),
+                generate_name: Some(prefix.into()),
+                ..ObjectMeta::default()
+            };
+            let errors = validate_name(&meta, runtime_kit::names::subdomain_errors);
+            assert_eq!(errors.is_empty(), is_valid, "{prefix}");
+        }
+    }
 
     #[test]
     fn finalizers_cannot_be_added_while_deleting() {

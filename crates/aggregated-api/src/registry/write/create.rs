@@ -165,8 +165,8 @@ impl<T: Object> Operation<T> for Create<'_, T> {
         if !too_large.is_empty() {
             return too_large;
         }
-        let name = new.meta().name.as_deref().unwrap_or_default();
-        let mut errors = object_meta::validate_name(name, |name| self.strategy.name_errors(name));
+        let mut errors =
+            object_meta::validate_name(new.meta(), |name| self.strategy.name_errors(name));
         errors.extend(object_meta::validate(
             new.meta(),
             write.version.info.namespaced,
