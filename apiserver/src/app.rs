@@ -208,6 +208,10 @@ impl Startup {
             namespaces: self.args.namespaces,
         })?;
 
+        let namespaces = Arc::clone(&lease_api.context.namespaces);
+        let watching = watches::watch_namespaces(clients.main.clone(), namespaces);
+        crate::controllers::spawn(&self.tasks, "watch of namespaces", watching);
+
         // This comes before the server runs, so that a single replica handles no request before its restore.
         let leader = Leader {
             store: opened.store,

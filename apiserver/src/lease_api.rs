@@ -96,6 +96,8 @@ impl LeaseApi {
             lookup: Arc::clone(&lookup),
             credential_reads: Arc::default(),
             heartbeat: Arc::default(),
+            namespaces: Arc::default(),
+            site_writes: Arc::default(),
             revocations: Arc::default(),
             has_unstored_endpoints: Arc::default(),
             store: Arc::clone(&store),
@@ -135,6 +137,7 @@ impl LeaseApi {
     pub fn serve(self, server: ApiServiceBuilder) -> ApiServiceBuilder {
         let health = self.health;
         resources::serve(server, &self.context, self.leases, self.computed)
+            .request_gate(Arc::new(self.context.clone()))
             .ready_check("dependencies", Arc::new(move || check(&health)))
     }
 }

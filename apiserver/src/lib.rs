@@ -21,6 +21,7 @@ pub mod leader_election;
 pub mod lease_api;
 mod memory;
 pub mod metrics;
+pub mod namespaces;
 pub mod objects;
 pub mod past_bindings;
 pub mod proxy_traffic;

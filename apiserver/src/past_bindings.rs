@@ -119,6 +119,14 @@ impl PastBindings {
         is_of_this_lease.then(|| Binding::clone(binding))
     }
 
+    /// Forgets the bindings of a deleted namespace, so that the next one cannot report on them.
+    pub(crate) fn forget_namespace(&self, namespace: &str) {
+        let is_other = |name: &str| name != namespace;
+        let mut bindings = self.bindings.lock();
+        bindings.by_id.retain(|_, it| is_other(&it.lease.namespace));
+        bindings.by_lease.retain(|(name, _), _| is_other(name));
+    }
+
     /// Frees old bindings also while no lease is deleted. Runs for ever.
     pub(crate) async fn forget_old(self: Arc<Self>) {
         loop {

@@ -17,7 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use lease_apiserver::allocator::pool_info::{PoolInfo, PoolKey};
 use lease_apiserver::allocator::proxy_info::ProxyInfo;
 use lease_apiserver::cluster::cache::{Pod, WatchState};
-use lease_apiserver::cluster::lookup::{ClusterLookup, LookupError};
+use lease_apiserver::cluster::lookup::{ClusterLookup, LookupError, NamespaceInfo};
 use lease_apiserver::controllers::ControllerContext;
 
 const NAMESPACE: &str = "crawlers";
@@ -90,6 +90,10 @@ impl ClusterLookup for Cluster {
     }
 
     async fn pool(&self, _: &PoolKey) -> Result<Option<ProxyPool>, LookupError> {
+        Ok(None)
+    }
+
+    async fn namespace(&self, _: &str) -> Result<Option<NamespaceInfo>, LookupError> {
         Ok(None)
     }
 

@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aggregated_api::error::ApiError;
 use async_trait::async_trait;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::ObjectMeta;
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client, Resource};
 use runtime_kit::decode::RawObject;
@@ -40,10 +43,31 @@ pub trait ClusterLookup: Send + Sync {
     /// Reads a pool, but only [the fields that leases need](super::pool_fields).
     async fn pool(&self, key: &PoolKey) -> Result<Option<ProxyPool>, LookupError>;
 
+    async fn namespace(&self, name: &str) -> Result<Option<NamespaceInfo>, LookupError>;
+
     /// The labels of a namespace. They are empty if it does not exist.
     async fn namespace_labels(&self, name: &str) -> Result<BTreeMap<String, String>, LookupError>;
 
     async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, LookupError>;
+}
+
+/// What tells a namespace from others that have had its name.
+#[derive(Clone, Debug)]
+pub struct NamespaceInfo {
+    pub uid: Arc<str>,
+    pub created: Timestamp,
+    pub is_terminating: bool,
+}
+
+impl NamespaceInfo {
+    pub(crate) fn of(metadata: &ObjectMeta) -> Self {
+        let created = metadata.creation_timestamp.as_ref();
+        Self {
+            uid: metadata.uid.as_deref().unwrap_or_default().into(),
+            created: created.map(|time| time.0).unwrap_or_default(),
+            is_terminating: metadata.deletion_timestamp.is_some(),
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -154,6 +178,12 @@ impl ClusterLookup for KubeLookup {
         Ok(get(api, "pool", &key.name)
             .await?
             .map(PoolFields::into_pool))
+    }
+
+    async fn namespace(&self, name: &str) -> Result<Option<NamespaceInfo>, LookupError> {
+        let api = Api::all(self.0.clone());
+        let namespace = get::<PartialObjectMeta<Namespace>>(api, "namespace", name).await?;
+        Ok(namespace.map(|namespace| NamespaceInfo::of(&namespace.metadata)))
     }
 
     async fn namespace_labels(&self, name: &str) -> Result<BTreeMap<String, String>, LookupError> {

@@ -96,7 +96,7 @@ impl ControllerContext {
     }
 
     /// Removes a lease from the store. `cause` is for the log. Returns `false` if the lease was changed since it was read.
-    async fn remove_lease(
+    pub(super) async fn remove_lease(
         &self,
         lease: &ProxyLease,
         cause: &'static str,

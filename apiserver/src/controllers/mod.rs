@@ -8,6 +8,7 @@ mod bans;
 mod cluster_heartbeat;
 mod cooldowns;
 mod ended_bindings;
+mod ended_namespaces;
 mod ended_pods;
 mod ending;
 mod endpoint_schedule;
@@ -15,6 +16,7 @@ mod lease_conditions;
 mod lease_expiry;
 mod lease_retention;
 mod lost_access;
+mod namespaces;
 mod proxy_credentials;
 mod proxy_endpoints;
 mod restore;
@@ -48,6 +50,7 @@ use crate::cluster::cache::ClusterCache;
 use crate::cluster::lookup::ClusterLookup;
 use crate::ended_leases::EndedLeases;
 use crate::metrics::Metrics;
+use crate::namespaces::Namespaces;
 use crate::objects::Collections;
 use crate::past_bindings::PastBindings;
 use crate::revocations::Revocations;
@@ -71,6 +74,9 @@ pub struct ControllerContext {
     pub lookup: Arc<dyn ClusterLookup>,
     pub credential_reads: Arc<CredentialReads>,
     pub heartbeat: Arc<ClusterHeartbeat>,
+    pub namespaces: Arc<Namespaces>,
+    /// Held while `ProxySite` objects are written, so that none returns after its namespace has ended.
+    pub site_writes: Arc<tokio::sync::Mutex<()>>,
     pub revocations: Arc<Revocations>,
     /// Whether the write of a `ProxyEndpoint` has failed, and has not been repeated yet.
     pub has_unstored_endpoints: Arc<AtomicBool>,
@@ -88,6 +94,7 @@ impl ControllerContext {
         spawn(spawner, "waiting leases", self.clone().bind_waiting());
         spawn(spawner, "resync", self.clone().resync());
         spawn(spawner, "cooldowns", self.clone().sync_cooldowns());
+        spawn(spawner, "namespaces", self.clone().sync_namespaces());
         spawn(spawner, "sessions", self.clone().sync_sessions());
         spawn(spawner, "sites", self.clone().sync_sites());
         spawn(spawner, "usage", Arc::clone(&self.usage).keep_saving());

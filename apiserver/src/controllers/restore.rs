@@ -52,6 +52,8 @@ impl ControllerContext {
         self.restore_sessions().await?;
         // Leases come last, so that each finds the record of its proxy, its site and its session.
         let LeaseCounts { active, ended } = self.restore_leases().await?;
+        // From now on a request can make this replica forget a namespace, so all else must be in memory.
+        self.restore_namespaces().await?;
         tracing::info!(active, ended, cooldowns, "leases and cooldowns restored");
         Ok(())
     }

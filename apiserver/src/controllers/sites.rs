@@ -153,6 +153,7 @@ impl ControllerContext {
 
     /// Writes the objects of one round concurrently, and notes the successes in `shown`.
     async fn write_sites(&self, shown: &mut ShownSites) {
+        let _writing = self.site_writes.lock().await;
         let present = self.allocator.site_states().into_iter().collect();
         let writes = shown.next_round(present).into_iter().map(|site| {
             let context = self.clone();

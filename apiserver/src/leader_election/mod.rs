@@ -23,7 +23,7 @@ use tokio::sync::watch;
 pub use self::fenced_store::FencedStore;
 pub use self::followers::Followers;
 
-/// The prefix of all keys of the election.
+/// The prefix of all keys of the election. Backups leave it out, so [`crate::namespaces`] uses it too.
 pub(crate) const KEY_PREFIX: &str = "/internal/allocator/";
 const EPOCH: &str = "/internal/allocator/epoch";
 const HEARTBEAT: &str = "/internal/allocator/holder";

@@ -9,12 +9,13 @@ use aggregated_api::registry::{
     ComputedResource, InvalidResource, Object, ReadStrategy, RequestCtx,
 };
 use async_trait::async_trait;
-use crawl_api::usage::{PoolUsage, ProxyUsage, UsageStatus, day_of};
+use crawl_api::usage::{PoolUsage, ProxyUsage, UsageRow, UsageStatus, day_of};
 use jiff::civil::Date;
 
 use super::proxyleases::LeaseStrategy;
 use crate::allocator::pool_info::PoolKey;
 use crate::objects::site_fields::reported_failure;
+use crate::usage::name_if_deleted;
 
 /// What differs between `ProxyUsage` and `PoolUsage`.
 pub(super) trait UsageKind: Object + Default {
@@ -106,17 +107,40 @@ impl UsageStrategy {
                 continue;
             }
             let is_wanted = |pool: &PoolKey| {
-                ctx.namespace.is_empty()
-                    || ctx.namespace == K::shown_in(&namespace, &pool.namespace)
+                let shown_in = K::shown_in(&namespace, &pool.namespace);
+                let is_asked_for = ctx.namespace.is_empty() || ctx.namespace == shown_in;
+                is_asked_for && name_if_deleted(shown_in).is_none()
             };
             for row in sums.rows(&namespace, is_wanted) {
                 let shown_in = K::shown_in(&namespace, &row.pool_namespace).to_owned();
-                let status = days.entry((shown_in, day)).or_default();
-                status.total.add(row.total);
-                status.rows.push(row);
+                add_row(days.entry((shown_in, day)).or_default(), row);
             }
         }
         days
+    }
+}
+
+/// Adds a row to a day. A deleted namespace is shown with the name that it had, so it shares its rows with later
+/// namespaces of that name.
+fn add_row(status: &mut UsageStatus, mut row: UsageRow) {
+    status.total.add(row.total);
+    for namespace in [&mut row.namespace, &mut row.pool_namespace] {
+        if let Some(name) = name_if_deleted(namespace) {
+            *namespace = name.to_owned();
+        }
+    }
+    // The rows of one leasing namespace follow each other.
+    let same_row = status
+        .rows
+        .iter_mut()
+        .rev()
+        .take_while(|it| it.namespace == row.namespace)
+        .find(|it| {
+            it.site == row.site && it.pool == row.pool && it.pool_namespace == row.pool_namespace
+        });
+    match same_row {
+        Some(same_row) => same_row.total.add(row.total),
+        None => status.rows.push(row),
     }
 }
 

@@ -53,6 +53,19 @@ impl DaySums {
         }
     }
 
+    /// Adds other sums. `pool_for` says in which pool those of each pool count, or leaves them out.
+    pub(super) fn add_all(&mut self, other: &Self, pool_for: impl Fn(&PoolKey) -> Option<PoolKey>) {
+        for sums in &other.pools {
+            let Some(pool) = pool_for(&sums.pool) else {
+                continue;
+            };
+            for (site, total) in &sums.sites {
+                self.add(pool.clone(), sums.last_price, site, *total);
+            }
+            self.add(pool, sums.last_price, &ALL_TARGETS.into(), sums.others);
+        }
+    }
+
     /// Makes room by adding the half of the sites with the least usage to the `others` of their pools. If only the
     /// smallest one made room, a site that begins late would have no time to grow.
     fn merge_smaller_half(&mut self) {

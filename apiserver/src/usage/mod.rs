@@ -10,6 +10,7 @@
 //! [`Usage::enforce_budgets`] tells it which budgets are spent.
 
 mod day;
+mod ended_namespaces;
 mod ledger;
 mod metrics;
 mod storage;
@@ -29,6 +30,7 @@ use prometheus::Registry;
 use runtime_kit::clock::Clock;
 
 use self::day::DaySums;
+pub(crate) use self::ended_namespaces::name_if_deleted;
 use self::ledger::{Account, Ledger};
 use self::metrics::Counters;
 use crate::allocator::Allocator;
@@ -63,6 +65,8 @@ struct State {
     ledgers: BTreeMap<Arc<str>, Ledger>,
     /// When this process read the stored sums and began to count, on the monotonic clock.
     restored_at: Duration,
+    /// When each recently deleted namespace was forgotten, on the monotonic clock.
+    deleted_namespaces: BTreeMap<Arc<str>, Duration>,
 }
 
 /// A pool's budget, and what one namespace has spent of it today.
@@ -147,7 +151,8 @@ impl Usage {
 
     /// Where the requests of a binding to `site` are added, and at which price.
     fn account(&self, state: &State, binding: &Binding, site: &Arc<str>) -> Account {
-        let (_, pool) = self.keys_of(binding);
+        let (_, mut pool) = self.keys_of(binding);
+        state.mark_if_deleted(&mut pool, binding);
         Account {
             price: self.price(state, &pool),
             site: Arc::clone(site),
@@ -265,6 +270,7 @@ impl Usage {
             .days
             .range(first_key(day)..)
             .take_while(|((day_of_sums, _), _)| *day_of_sums == day)
+            .filter(|((_, namespace), _)| name_if_deleted(namespace).is_none())
             .flat_map(|(key, sums)| sums.pools().map(move |pool| (key, pool)))
             .filter_map(|(key, pool)| {
                 let budget = self.budget(state, key, pool)?;

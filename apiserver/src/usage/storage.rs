@@ -23,6 +23,7 @@ use futures::StreamExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::day::DaySums;
 use super::ledger::Ledger;
 use super::{DayKey, Usage, until_midnight};
 
@@ -136,6 +137,24 @@ impl Usage {
     /// Writes all changed sums, even if some fail.
     async fn save(&self) -> Result<(), Error> {
         let _saving = self.saving.lock().await;
+        self.save_while_locked().await
+    }
+
+    /// Deletes a day from the store, and writes other sums in the same transaction.
+    pub(super) async fn replace_stored_day(
+        &self,
+        key: &DayKey,
+        replacement: Option<(&DayKey, &DaySums)>,
+    ) -> Result<(), Error> {
+        let mut ops = vec![Op::Delete(store_key(key))];
+        if let Some((key, sums)) = replacement {
+            ops.push(put(store_key(key), sums)?);
+        }
+        self.store.txn(Vec::new(), ops).await.map(drop)
+    }
+
+    /// Does the work of [`Self::save`] for a caller that holds the lock `saving`.
+    pub(super) async fn save_while_locked(&self) -> Result<(), Error> {
         let unsaved = self.state.lock().unsaved.clone();
         let namespaces: BTreeSet<_> = unsaved
             .into_iter()

@@ -3,6 +3,7 @@
 //!
 //! A watch tries again while kube-apiserver does not respond, or does not know the kind.
 
+mod namespaces;
 mod pods;
 mod pools;
 mod proxies;
@@ -25,6 +26,7 @@ use runtime_kit::tasks::Spawner;
 use runtime_kit::watch::{self, CompleteList, Lists, Scope};
 use serde::de::DeserializeOwned;
 
+pub use self::namespaces::watch_namespaces;
 use self::pods::PodHandler;
 use self::pools::PoolHandler;
 use self::proxies::ProxyHandler;

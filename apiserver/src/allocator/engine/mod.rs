@@ -19,6 +19,7 @@ mod giving_way;
 pub(super) mod grants;
 mod leases;
 mod moved_cooldowns;
+mod namespaces;
 mod owner_bans;
 mod pool_choice;
 pub(super) mod proxies;
@@ -75,6 +76,8 @@ pub(crate) struct State {
     arrived: Vec<Position>,
     recent_denials: RecentDenials,
     sessions: Sessions,
+    /// The `vendor_session` with which the new sessions of each namespace begin.
+    first_vendor_sessions: HashMap<Arc<str>, i64>,
     sites: Sites,
     closed_pools: ClosedPools,
     host_records: HostRecords,

@@ -63,13 +63,14 @@ impl State {
         let chosen = SessionExit::of(self.proxies.get(id)?)?;
         let key = &session.key;
         let known = self.sessions.get(key).cloned();
+        let first_number = self.first_vendor_sessions.get(&key.namespace);
         let mut record = known.unwrap_or_else(|| SessionRecord {
             session: Arc::clone(key),
             exit: chosen.clone(),
             substitute: None,
             targets: Vec::new(),
             ttl: session.ttl,
-            vendor_session: 0,
+            vendor_session: first_number.copied().unwrap_or_default(),
         });
         record.ttl = session.ttl;
         let target = request.target.clone();
@@ -142,7 +143,7 @@ impl State {
         }
     }
 
-    fn end_session(&mut self, key: &Arc<SessionKey>) {
+    pub(super) fn end_session(&mut self, key: &Arc<SessionKey>) {
         self.set_session(key, None);
         self.sessions.touch(key, self.now);
         self.sessions.request_write(key);

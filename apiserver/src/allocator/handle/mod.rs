@@ -9,6 +9,7 @@ mod denial_error;
 mod failure_api;
 mod fallback_api;
 pub(super) mod lease_api;
+mod namespace_api;
 pub(super) mod pending_write;
 mod quota_api;
 mod rotation_api;

@@ -84,6 +84,21 @@ impl DeniedLeases {
         self.0.remove(pool);
     }
 
+    pub(crate) fn forget_namespace(&mut self, namespace: &str) {
+        self.0.retain(|pool, _| *pool.namespace != *namespace);
+        for pool in self.0.values_mut() {
+            let ids: Vec<_> = pool
+                .leases
+                .iter()
+                .filter(|(_, lease)| *lease.request.namespace == *namespace)
+                .map(|(id, _)| *id)
+                .collect();
+            for id in ids {
+                pool.remove(id);
+            }
+        }
+    }
+
     pub(crate) fn all(&self, now: Duration) -> Vec<DeniedLease> {
         let leases = self.0.values().flat_map(|pool| pool.leases.values());
         leases.filter(|it| it.ends_at > now).cloned().collect()

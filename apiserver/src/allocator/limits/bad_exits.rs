@@ -242,6 +242,12 @@ impl BadExits {
         (*end <= now || by_end.len() > MAX_BAD_EXITS).then(|| key.clone())
     }
 
+    pub(crate) fn of_namespace(&self, namespace: &str) -> Vec<ExitKey> {
+        let exits = self.namespaces.get(namespace).into_iter();
+        let by_end = exits.flat_map(|it| &it.by_end);
+        by_end.map(|(_, key)| key.clone()).collect()
+    }
+
     pub(crate) fn namespaces(&self) -> Vec<Arc<str>> {
         self.namespaces.keys().cloned().collect()
     }

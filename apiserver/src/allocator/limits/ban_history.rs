@@ -297,6 +297,11 @@ impl BanHistory {
         is_lowered
     }
 
+    pub(crate) fn of_namespace(&self, namespace: &str) -> Vec<HistoryKey> {
+        let keys = self.exits.keys().filter(|key| *key.namespace == *namespace);
+        keys.cloned().collect()
+    }
+
     /// Forgets the history of an exit, so that its stored record is deleted too.
     pub(crate) fn forget(&mut self, key: &HistoryKey) {
         if self.remove(key).is_some() {

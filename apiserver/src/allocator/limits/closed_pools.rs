@@ -204,6 +204,10 @@ impl ClosedPools {
         refused.closure != before
     }
 
+    pub(crate) fn forget_namespace(&mut self, namespace: &str) {
+        self.0.remove(namespace);
+    }
+
     /// Replaces what is known about a site with the status of its object.
     pub(crate) fn restore(&mut self, site: &SiteKey, closed: &[(PoolKey, Closure)]) {
         let pools = self.0.entry(Arc::clone(&site.namespace)).or_default();

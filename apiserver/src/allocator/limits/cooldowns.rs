@@ -226,6 +226,15 @@ impl Cooldowns {
         targets.is_some_and(|targets| targets.get(Some(ALL_TARGETS)) > 0 || targets.get(target) > 0)
     }
 
+    /// The cooldowns of a namespace that exist only in memory.
+    pub(crate) fn replacements_of(&self, namespace: &str) -> Vec<CooldownKey> {
+        self.by_key
+            .values()
+            .filter(|it| it.is_replacement() && *it.key.namespace == *namespace)
+            .map(|it| it.key.clone())
+            .collect()
+    }
+
     pub(crate) fn next_end(&self) -> Option<Duration> {
         self.by_end.first().map(|(end, _)| *end)
     }

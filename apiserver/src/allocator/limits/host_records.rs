@@ -147,6 +147,10 @@ impl HostRecords {
         failures.filter(move |it| it.failure.owner == owner && is_recent(it.at, now))
     }
 
+    pub(crate) fn forget_namespace(&mut self, namespace: &str) {
+        self.0.remove(namespace);
+    }
+
     pub(crate) fn forget_site(&mut self, site: &SiteKey) {
         if let Some(records) = self.0.get_mut(&site.namespace) {
             records.retain(|host, _| target::domain_of(host) != &*site.domain);

@@ -227,6 +227,10 @@ impl RecentRequests {
         })
     }
 
+    pub(crate) fn forget_namespace(&mut self, namespace: &str) {
+        self.sites.remove(namespace);
+    }
+
     pub(crate) fn forget_old(&mut self, now: f64) {
         self.sites.retain(|_, sites| {
             sites.retain(|_, site| now < site.last_report + MEMORY_SECONDS);

@@ -89,6 +89,22 @@ impl ReportLimit {
         std::mem::take(&mut self.changed)
     }
 
+    /// Forgets and returns the exits that a namespace has reported, or that were in its pools.
+    pub(crate) fn forget_namespace(&mut self, namespace: &str) -> Vec<ReportedExit> {
+        let concerns = |reporter: &str, pool: &Candidates| {
+            reporter == namespace || pool.namespace() == namespace
+        };
+        self.exits
+            .retain(|(reporter, pool), _| !concerns(reporter, pool));
+        let forgotten: Vec<_> = self
+            .by_end
+            .extract_if(.., |(_, exit)| concerns(&exit.reporter, &exit.pool))
+            .map(|(_, exit)| exit)
+            .collect();
+        self.changed.extend(forgotten.iter().cloned());
+        forgotten
+    }
+
     fn forget_old(&mut self, now: Duration) {
         while self.by_end.first().is_some_and(|(until, _)| *until <= now) {
             let Some((_, old)) = self.by_end.pop_first() else {

@@ -174,6 +174,14 @@ impl Sessions {
         Some(Arc::clone(oldest))
     }
 
+    pub(crate) fn of_namespace(&self, namespace: &str) -> Vec<Arc<SessionKey>> {
+        let keys = self
+            .by_key
+            .keys()
+            .filter(|key| *key.namespace == *namespace);
+        keys.cloned().collect()
+    }
+
     /// Sessions whose time is up.
     pub(crate) fn ended(&self, now: Duration) -> Vec<Arc<SessionKey>> {
         self.by_end

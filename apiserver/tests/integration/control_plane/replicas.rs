@@ -5,6 +5,7 @@
 //! rises by one with each grant of its proxy, so it shows whether a grant was lost or repeated.
 
 mod kills;
+mod namespaces;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

@@ -22,6 +22,7 @@ mod large_requests;
 mod lease_api;
 mod lease_credentials;
 mod logins;
+mod namespaces;
 mod owner_bans;
 mod quotas;
 mod report_decisions;
@@ -65,7 +66,7 @@ use lease_apiserver::allocator::proxy_info::ProxyInfo;
 use lease_apiserver::allocator::quotas::LeaseLimits;
 use lease_apiserver::allocator::testing;
 use lease_apiserver::cluster::cache::{Pod, WatchState};
-use lease_apiserver::cluster::lookup::{ClusterLookup, LookupError};
+use lease_apiserver::cluster::lookup::{ClusterLookup, LookupError, NamespaceInfo};
 use lease_apiserver::controllers::ControllerContext;
 use lease_apiserver::lease_api::{LeaseApi, LeaseApiConfig};
 use parking_lot::Mutex;
@@ -78,6 +79,7 @@ use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use self::access::Permissions;
+use self::namespaces::ClusterNamespaces;
 
 /// The longest real time for which a test waits for a condition.
 const DEADLINE: Duration = Duration::from_mins(2);
@@ -156,6 +158,7 @@ struct FakeLookup {
     secret: Mutex<Option<Secret>>,
     /// The labels of every namespace.
     labels: Mutex<BTreeMap<String, String>>,
+    namespaces: Mutex<ClusterNamespaces>,
 }
 
 #[async_trait]
@@ -170,6 +173,10 @@ impl ClusterLookup for FakeLookup {
 
     async fn pool(&self, _: &PoolKey) -> Result<Option<ProxyPool>, LookupError> {
         Ok(None)
+    }
+
+    async fn namespace(&self, name: &str) -> Result<Option<NamespaceInfo>, LookupError> {
+        self.namespaces.lock().read(name)
     }
 
     async fn namespace_labels(&self, _: &str) -> Result<BTreeMap<String, String>, LookupError> {

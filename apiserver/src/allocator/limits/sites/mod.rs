@@ -143,6 +143,18 @@ impl Sites {
         }
     }
 
+    /// The sites for which a namespace has set or learned anything.
+    pub(crate) fn keys_of(&self, namespace: &str) -> Vec<SiteKey> {
+        self.by_domain
+            .iter()
+            .filter(|(_, site)| site.scopes.contains_key(namespace))
+            .map(|(domain, _)| SiteKey {
+                namespace: namespace.into(),
+                domain: Arc::clone(domain),
+            })
+            .collect()
+    }
+
     pub(crate) fn mark_written(&mut self, key: SiteKey) {
         self.written.insert(key);
     }

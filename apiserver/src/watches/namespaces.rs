@@ -1,0 +1,44 @@
+//! Watches the uids of all namespaces. Every replica does that, because each one serves reads.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, Client};
+use runtime_kit::decode::identity;
+use runtime_kit::watch::watch_decoded;
+
+use crate::cluster::lookup::NamespaceInfo;
+use crate::namespaces::Namespaces;
+
+/// Passes the events of the watch to `namespaces`, for ever.
+pub async fn watch_namespaces(client: Client, namespaces: Arc<Namespaces>) {
+    let config = watcher::Config::default();
+    let mut events = watch_decoded::<Namespace>(Api::all(client), &config, &["spec", "status"]);
+    let mut listed = HashSet::new();
+    while let Some(event) = events.next().await {
+        match &event {
+            Ok(Event::Init) => listed.clear(),
+            Ok(Event::InitApply(object) | Event::Apply(object)) => {
+                let metadata = identity(object);
+                let name = metadata.name.clone().unwrap_or_default();
+                namespaces.observe(&name, Some(&NamespaceInfo::of(metadata)));
+                if matches!(event, Ok(Event::InitApply(_))) {
+                    listed.insert(name);
+                }
+            },
+            Ok(Event::InitDone) => namespaces.observe_list(&std::mem::take(&mut listed)),
+            Ok(Event::Delete(object)) => {
+                let name = identity(object).name.as_deref().unwrap_or_default();
+                namespaces.observe(name, None);
+            },
+            // The server has the same watch for its creates, which logs a warning.
+            Err(error) => {
+                tracing::debug!(error = %runtime_kit::chain(error), "namespaces cannot be watched");
+                namespaces.observe_interruption();
+            },
+        }
+    }
+}
