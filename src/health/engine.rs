@@ -26,7 +26,7 @@ use super::probe::Prober;
 use super::probe_loop::ProbeLoops;
 use super::probe_slots::ProbeSlots;
 use super::rare_probes::ReportedErrors;
-use super::types::{HealthVerdict, MonitoredProxy};
+use super::types::{HealthVerdict, LastList, MonitoredProxy};
 use crate::lease_api_client::ClientReports;
 
 /// Capacity of the channel of [`VerdictChanges`]. A change that finds it full is published later.
@@ -141,6 +141,12 @@ impl Engine {
         self.probe_loops.proxies.remove(uid);
     }
 
+    /// Tells the machine of a deleted Proxy that all its logins have ended. Call it again to learn the result. Returns
+    /// `None` if the engine has no key for this proxy.
+    pub fn end_logins(&self, uid: &str) -> Option<LastList> {
+        self.probe_loops.proxies.end_logins(uid)
+    }
+
     /// The published verdict. Except when [`Self::upsert`] changes the endpoint, each change is
     /// also announced on [`VerdictChanges`], so the controller can copy this value into the status.
     pub fn verdict(&self, uid: &str) -> Option<HealthVerdict> {
@@ -160,8 +166,8 @@ impl Engine {
                 tasks.spawn(Arc::clone(&probe_loops).run(uid, signals));
             }
             // A machine with a login for each lease also gets a task that tells it the live logins.
-            for (proxy, ended) in probe_loops.proxies.take_without_list_task() {
-                tasks.spawn(Arc::clone(&probe_loops).send_lists(proxy, ended));
+            for (proxy, signals) in probe_loops.proxies.take_without_list_task() {
+                tasks.spawn(Arc::clone(&probe_loops).send_lists(proxy, signals));
             }
             tokio::select! {
                 biased;

@@ -10,15 +10,16 @@
 //! an empty set of bindings would end every lease.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crawl_api::conditions::{REASON_LEASE_API_UNAVAILABLE, REASON_LIST_NOT_ACCEPTED};
 use crawl_api::logins::{Bindings, LoginList};
-use tokio_util::sync::CancellationToken;
 
+use super::monitored_proxies::ListSignals;
 use super::probe_loop::ProbeLoops;
 use super::shared_reads::SharedReads;
-use super::types::{LoginSettings, MonitoredProxy, OutdatedLogins};
+use super::types::{LastList, LoginSettings, MonitoredProxy, OutdatedLogins};
 use crate::lease_api_client::BindingsByProxy;
 
 /// The time between two reads of the bindings. What one round has read is sent in the next, so that requests which a crawler
@@ -29,7 +30,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(30);
 /// The time after which the list of a healthy machine counts as outdated, if it could not be brought up to date.
 const OUTDATED_AFTER: Duration = Duration::from_secs(30);
 /// How often the last list is sent to a machine that outlives its Proxy, before the operator gives up.
-const ATTEMPTS_OF_LAST_LIST: u32 = 15;
+pub(crate) const ATTEMPTS_OF_LAST_LIST: u32 = 15;
 
 /// The answer of the lease API in the present round, for each namespace. All machines of a namespace wait for it together.
 pub(super) type SharedBindings = SharedReads<Result<BindingsByProxy, String>>;
@@ -72,11 +73,11 @@ impl Machine {
 }
 
 impl ProbeLoops {
-    /// Keeps the list of one machine up to date, until `ended` says that the machine no longer belongs to the proxy.
+    /// Keeps the list of one machine up to date, until `signals` say that the machine no longer belongs to the proxy.
     pub(super) async fn send_lists(
         self: Arc<Self>,
         proxy: MonitoredProxy,
-        ended: CancellationToken,
+        signals: Arc<ListSignals>,
     ) {
         let Some(settings) = proxy.logins.clone() else {
             return;
@@ -88,9 +89,22 @@ impl ProbeLoops {
             accepted: None,
         };
         let following = Box::pin(self.follow_bindings(&mut machine));
-        let _ended = ended.run_until_cancelled(following).await;
-        if machine.settings.outlives_proxy {
-            Box::pin(self.end_all_logins(&mut machine)).await;
+        let _ended = signals.ended.run_until_cancelled(following).await;
+        self.update_settings(&mut machine);
+        let is_proxy_deleted = signals.is_proxy_deleted.load(Ordering::Acquire);
+        if is_proxy_deleted || machine.settings.outlives_proxy {
+            let result = Box::pin(self.end_all_logins(&mut machine, is_proxy_deleted)).await;
+            signals.last_list.get_or_init(|| result);
+        }
+    }
+
+    /// Adopts the present key and targets of the machine's proxy.
+    fn update_settings(&self, machine: &mut Machine) {
+        if let Some(proxy) = self.proxies.with_same_machine(&machine.proxy)
+            && let Some(settings) = proxy.logins.clone()
+        {
+            machine.settings = settings;
+            machine.proxy = proxy;
         }
     }
 
@@ -115,13 +129,7 @@ impl ProbeLoops {
             // The bindings are read before the wait, and so are sent one round late. `ROUND` says why.
             bindings = self.read_bindings(&machine.proxy).await;
             self.wait_for_next_round().await;
-            // The key or the targets may have changed meanwhile.
-            if let Some(proxy) = self.proxies.with_same_machine(&machine.proxy)
-                && let Some(settings) = proxy.logins.clone()
-            {
-                machine.settings = settings;
-                machine.proxy = proxy;
-            }
+            self.update_settings(machine);
         }
     }
 
@@ -159,21 +167,30 @@ impl ProbeLoops {
         })
     }
 
-    /// Tells a machine whose Proxy is gone that all logins have ended.
+    /// Tells a machine that no longer belongs to its Proxy that all logins have ended.
     ///
     /// All attempts have the same serial, so that they cannot replace the list of a new Proxy for this machine.
-    async fn end_all_logins(&self, machine: &mut Machine) {
-        let list = machine.list(Some(Bindings::all_ended()));
-        let serial = self.next_serial(machine);
+    async fn end_all_logins(&self, machine: &mut Machine, proxy_deleted: bool) -> LastList {
+        let list = LoginList {
+            proxy_deleted,
+            ..machine.list(Some(Bindings::all_ended()))
+        };
+        let mut serial = self.next_serial(machine);
         let mut error = String::new();
         for _ in 0..ATTEMPTS_OF_LAST_LIST {
+            let earlier_serial_is_known = machine.accepted.is_some();
             let Err(why) = self.send(machine, &list, serial).await else {
-                return;
+                return LastList::Confirmed;
             };
             // `send` raises `machine.serial` if the machine has confirmed a higher one.
-            let has_newer_list = machine.serial != serial;
-            if has_newer_list {
-                return;
+            if machine.serial != serial {
+                let is_in_future = machine.serial > self.clock.now().as_microsecond();
+                if earlier_serial_is_known || !is_in_future {
+                    // That is the list of a new Proxy, which ends these logins too.
+                    return LastList::Confirmed;
+                }
+                // It is from an earlier leader, whose clock was ahead.
+                serial = self.next_serial(machine);
             }
             error = why;
             self.wait_for_next_round().await;
@@ -184,6 +201,7 @@ impl ProbeLoops {
             error,
             "the machine was not told that its Proxy is gone, so the logins of its last leases may still work: change its key"
         );
+        LastList::GivenUp(error)
     }
 
     /// Takes the serial for a new list. It is based on the time, so that serials grow across restarts and changes of the leader.

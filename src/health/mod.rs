@@ -48,10 +48,11 @@ pub use self::args::{Args, Error};
 pub(crate) use self::download::{DownloadError, Downloader, File};
 pub use self::engine::Engine;
 pub use self::geo::{ExitLocation, GeoIpError};
+pub(crate) use self::login_lists::ATTEMPTS_OF_LAST_LIST;
 pub use self::monitored_proxies::VerdictChanges;
 #[cfg(test)]
 pub(crate) use self::probe::imitation;
 pub use self::types::{
-    CorrelatedFailure, HealthVerdict, LoginSettings, MonitoredProxy, OutdatedLogins,
+    CorrelatedFailure, HealthVerdict, LastList, LoginSettings, MonitoredProxy, OutdatedLogins,
 };
 pub use crate::lease_api_client::{BindingsByProxy, ClientReports};

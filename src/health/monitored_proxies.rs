@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use url::Url;
 
 use self::entry::Entry;
+pub(super) use self::list_tasks::ListSignals;
 use super::connection_limits::VendorRefusal;
 use super::metrics::Metrics;
 use super::open_proxy;
@@ -54,8 +55,8 @@ pub(super) struct MonitoredProxies {
     pool_failures: Mutex<PoolFailures>,
     /// The UIDs of the new proxies for which the engine has yet to start a probe loop.
     without_probe_loop: Mutex<Vec<(String, ProbeLoopSignals)>>,
-    /// The machines that need a task for their lists of logins, each with the signal that ends that task.
-    without_list_task: Mutex<Vec<(MonitoredProxy, CancellationToken)>>,
+    /// The machines that need a task for their lists of logins, each with the signals of that task.
+    without_list_task: Mutex<Vec<(MonitoredProxy, Arc<ListSignals>)>>,
     changes: mpsc::Sender<ObjectRef<Proxy>>,
     pub(super) metrics: Metrics,
     /// Wakes the engine when `without_probe_loop` or `without_list_task` has a new element.

@@ -58,6 +58,15 @@ pub struct LoginSettings {
     pub outlives_proxy: bool,
 }
 
+/// The state of the last list, which tells a machine that all logins have ended with its Proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LastList {
+    Sending,
+    Confirmed,
+    /// All attempts have failed. The text says why the last one did.
+    GivenUp(String),
+}
+
 /// Why a machine has no current list of the live logins. Shown as the condition LoginsOutdated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutdatedLogins {

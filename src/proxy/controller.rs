@@ -26,7 +26,7 @@ use super::probes::update_probes;
 use super::secret_reader::SecretReader;
 use super::state::ProxyState;
 use super::status::{self, Pass};
-use super::{first_probe, instance, object, own_metadata, read};
+use super::{first_probe, instance, last_list, object, own_metadata, read};
 use crate::brakes::failed_creates::CreateFailure;
 use crate::instance_facts;
 
@@ -88,6 +88,9 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     if has_restored_metadata {
         return Ok(Next::requeue(CACHE_RETRY));
     }
+    if let Some(wait) = Box::pin(last_list::guard_existing_vm(ctx, proxy)).await? {
+        return Ok(Next::requeue(wait));
+    }
     let now = ctx.clock.now();
     let mut secrets = SecretReader::new(ctx, proxy);
     let mut observed = read::read(ctx, proxy, &mut secrets, now).await;
@@ -98,6 +101,11 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         let action = plan::plan(state);
         if !is_idle(proxy, &observed, action) && !secrets.confirm().await {
             return Ok(Next::requeue(CACHE_RETRY));
+        }
+        if action == Action::RemoveFinalizer
+            && let Some(wait) = Box::pin(last_list::guard_abandoned(ctx, proxy, &observed)).await
+        {
+            return Ok(Next::requeue(wait));
         }
         Box::pin(act::act(ctx, proxy, &observed, state, action)).await?
     };

@@ -35,6 +35,7 @@ mod generated_secret;
 mod in_memory_state;
 mod instance;
 mod instance_credentials;
+mod last_list;
 mod naming;
 mod object;
 mod observed;

@@ -25,23 +25,35 @@ pub(super) fn update_probes(
     observed: &Observed,
     status: &ProxyStatus,
 ) {
-    let uid = proxy.uid().unwrap_or_default();
-    let Some(endpoint) = status.endpoint.clone() else {
-        ctx.health.remove(&uid);
+    if status.endpoint.is_none() {
+        ctx.health.remove(&proxy.uid().unwrap_or_default());
         return;
-    };
-    let secret = proxy.credentials_secret();
+    }
     let credentials = known_credentials(observed, status);
     // If the credentials are unknown, the probes continue unchanged. That is also the case while the
     // Proxy is being deleted, because its password is not read then.
-    let needs_credentials = secret.is_some() || status.credentials_secret.is_some();
+    let needs_credentials =
+        proxy.credentials_secret().is_some() || status.credentials_secret.is_some();
     if credentials.is_none() && (needs_credentials || object::is_deleting(proxy)) {
         return;
     }
+    monitor(ctx, proxy, status, credentials);
+}
+
+/// Gives the health engine the address in `status`, with these credentials.
+pub(super) fn monitor(
+    ctx: &Context,
+    proxy: &Proxy,
+    status: &ProxyStatus,
+    credentials: Option<&ProxySecret>,
+) {
+    let Some(endpoint) = status.endpoint.clone() else {
+        return;
+    };
     let key = credentials.and_then(ProxySecret::key);
     let limits_networks = proxy.spec.auth.as_ref().is_some_and(Auth::limits_networks);
     let monitored = MonitoredProxy {
-        uid,
+        uid: proxy.uid().unwrap_or_default(),
         proxy: ObjectRef::from_obj(proxy),
         endpoint,
         managed: proxy.is_managed(),
@@ -49,7 +61,7 @@ pub(super) fn update_probes(
         logins: key.map(|key| login_settings(proxy, key)),
         must_need_password: key.is_some() || !limits_networks,
         exit: proxy.spec.exit.clone(),
-        credentials_secret: secret,
+        credentials_secret: proxy.credentials_secret(),
         first_success_timeout: first_success_timeout(proxy),
         start_period: start_period(proxy),
         report_override_limit: Duration::from_secs(u64::from(proxy.spec.unhealthy_timeout_seconds)),

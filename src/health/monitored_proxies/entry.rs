@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use tokio_util::sync::DropGuard;
 
+use super::list_tasks::ListTask;
 use super::{FinishedProbe, ProbeLoopSignals};
 use crate::health::client_reports::ReportOverride;
 use crate::health::metrics::ProxyMetrics;
@@ -40,7 +40,7 @@ pub(super) struct Entry {
     pub(super) signals: ProbeLoopSignals,
     pub(super) metrics: ProxyMetrics,
     /// Dropping it ends the task that sends lists of logins to the present machine.
-    pub(super) list_task: Option<DropGuard>,
+    pub(super) list_task: Option<ListTask>,
 }
 
 impl Entry {

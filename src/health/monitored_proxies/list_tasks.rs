@@ -2,13 +2,36 @@
 //! is in `login_lists`.
 //!
 //! `upsert` queues a request for the task, and the engine takes that request and starts it. The task ends when the proxy's entry
-//! drops its `list_task`: because the proxy is removed, gets another endpoint, or no longer has such logins.
+//! drops its `list_task`: because the proxy is removed, gets another endpoint, or no longer has such logins. For a Proxy that
+//! is being deleted, `end_logins` ends it earlier, so that the controller can wait for its last list.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio_util::sync::CancellationToken;
 
 use super::MonitoredProxies;
 use super::entry::Entry;
-use crate::health::types::{MonitoredProxy, OutdatedLogins};
+use crate::health::types::{LastList, MonitoredProxy, OutdatedLogins};
+
+/// What a list task shares with the entry of its proxy.
+#[derive(Default)]
+pub(in crate::health) struct ListSignals {
+    /// Cancelled when the machine no longer belongs to the proxy.
+    pub(in crate::health) ended: CancellationToken,
+    /// Set before `ended`, if the cause is the deletion of the Proxy.
+    pub(in crate::health) is_proxy_deleted: AtomicBool,
+    pub(in crate::health) last_list: OnceLock<LastList>,
+}
+
+/// Ends a list task when it is dropped.
+pub(super) struct ListTask(Arc<ListSignals>);
+
+impl Drop for ListTask {
+    fn drop(&mut self) {
+        self.0.ended.cancel();
+    }
+}
 
 impl MonitoredProxies {
     /// Asks the engine for a list task, if the proxy needs one and has none.
@@ -16,9 +39,9 @@ impl MonitoredProxies {
         if entry.proxy.logins.is_none() || entry.list_task.is_some() {
             return;
         }
-        let ended = CancellationToken::new();
-        entry.list_task = Some(ended.clone().drop_guard());
-        let task = (entry.proxy.clone(), ended);
+        let signals = Arc::<ListSignals>::default();
+        entry.list_task = Some(ListTask(Arc::clone(&signals)));
+        let task = (entry.proxy.clone(), signals);
         self.without_list_task.lock().push(task);
         self.added.notify_one();
     }
@@ -26,8 +49,23 @@ impl MonitoredProxies {
     /// The machines that need a task for their lists. Each is returned once.
     pub(in crate::health) fn take_without_list_task(
         &self,
-    ) -> Vec<(MonitoredProxy, CancellationToken)> {
+    ) -> Vec<(MonitoredProxy, Arc<ListSignals>)> {
         std::mem::take(&mut *self.without_list_task.lock())
+    }
+
+    /// See [`crate::health::Engine::end_logins`].
+    pub(in crate::health) fn end_logins(&self, uid: &str) -> Option<LastList> {
+        let entries = self.entries.lock();
+        let ListTask(signals) = entries.get(uid)?.list_task.as_ref()?;
+        signals.is_proxy_deleted.store(true, Ordering::Release);
+        signals.ended.cancel();
+        Some(
+            signals
+                .last_list
+                .get()
+                .cloned()
+                .unwrap_or(LastList::Sending),
+        )
     }
 
     /// The present settings of a proxy, unless it was removed or has another endpoint.

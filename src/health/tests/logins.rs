@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::health::LoginSettings;
+use crate::health::{LastList, LoginSettings};
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
 
@@ -88,6 +88,13 @@ impl Harness {
     async fn wait_for_status(&self, machine: &Endpoint, uid: &str, token: i64, wanted: u16) {
         self.run_until(async || self.status(machine, uid, token).await == wanted)
             .await;
+    }
+
+    /// Says that the Proxy was deleted, and lets time pass until the engine has finished with its last list.
+    async fn end_logins(&self, uid: &str) -> LastList {
+        self.run_until(async || self.engine.end_logins(uid) != Some(LastList::Sending))
+            .await;
+        self.engine.end_logins(uid).unwrap()
     }
 
     /// Waits until the proxy is healthy, and its list is outdated for the `wanted` reason, or up to date for `None`.
@@ -207,6 +214,48 @@ async fn a_leader_whose_clock_is_behind_continues_above_the_serial_of_the_machin
     later.set_bindings("p", 2, &[]);
     later.engine.upsert(monitored);
     later.wait_for_status(&machine, "p", 2, 407).await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_clock_is_behind_ends_the_logins_of_a_proxy_that_was_deleted_before_its_start()
+ {
+    let earlier = Harness::new().await;
+    let machine = earlier.machine_with_key().await;
+    earlier.clock.advance(Duration::from_hours(24 * 365));
+    earlier.set_bindings("p", 2, &[2]);
+    let monitored = with_logins(proxy("p", machine.clone()));
+    earlier.engine.upsert(monitored.clone());
+    earlier.wait_for_status(&machine, "p", 1, 407).await;
+
+    let later = Harness::new().await;
+    later.engine.upsert(monitored);
+    assert_eq!(later.engine.end_logins("p"), Some(LastList::Sending));
+    assert_eq!(later.end_logins("p").await, LastList::Confirmed);
+    assert_eq!(later.status(&machine, "p", 2).await, 407);
+}
+
+#[tokio::test]
+async fn the_last_list_is_given_up_after_fifteen_attempts() {
+    let harness = Harness::new().await;
+    let attempts = Arc::new(parking_lot::Mutex::new(0));
+    let counted = Arc::clone(&attempts);
+    let (address, _) = fake_proxies::proxy(move |mut stream| {
+        let counted = Arc::clone(&counted);
+        async move {
+            let head = fake_proxies::read_head(&mut stream).await?;
+            *counted.lock() += usize::from(head.starts_with(b"PUT"));
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await?;
+            stream.shutdown().await
+        }
+    })
+    .await;
+    let monitored = proxy_with_url("p", http_endpoint(address), "http://127.0.0.1:1/");
+    harness.engine.upsert(with_logins(monitored));
+    // The engine has not run yet, so it sends no other list.
+    assert_eq!(harness.engine.end_logins("p"), Some(LastList::Sending));
+    let result = harness.end_logins("p").await;
+    assert!(matches!(result, LastList::GivenUp(_)), "{result:?}");
+    assert_eq!(*attempts.lock(), 15);
 }
 
 #[tokio::test]

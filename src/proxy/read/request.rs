@@ -1,7 +1,6 @@
 //! Finds out which instance a Proxy asks for: reads its credentials and its cloud-init, and builds
 //! the create request from them. That request is also compared with the one of an existing instance.
 
-use crawl_api::logins::LoginKind;
 use crawl_api::names;
 use crawl_api::proxy::{ManagedFields, Proxy};
 use jiff::Timestamp;
@@ -69,16 +68,13 @@ pub(super) fn is_member_with_instance(proxy: &Proxy) -> bool {
     proxy.pool().is_some() && proxy.has_instance()
 }
 
-/// Reads the credentials that the spec asks for. A Proxy that is being deleted usually needs none.
+/// Reads the credentials that the spec asks for. A Proxy that is being deleted needs none.
 async fn read_auth(
     reader: &mut SecretReader<'_>,
     proxy: &Proxy,
     now: Timestamp,
 ) -> Result<ProxyAuth, ProvisioningFailure> {
-    // An external VM with a login for each lease must be told that its logins end, and that
-    // message is signed with its key.
-    let needs_key = !proxy.is_managed() && proxy.present_login_kind() == LoginKind::PerLease;
-    if object::is_deleting(proxy) && !needs_key {
+    if object::is_deleting(proxy) {
         return Ok(ProxyAuth::NoCredentials);
     }
     secrets::read_auth(reader, proxy, now).await
