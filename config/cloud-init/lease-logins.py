@@ -40,6 +40,8 @@ MAX_LIST_BYTES = 256 * 1024
 LOG_FILES = 8
 #: The longest time between two looks at squid's open connections.
 SWEEP_SECONDS = 10
+#: The most connections that one run of ss closes. With a run for each, thousands would take minutes.
+CLOSED_AT_ONCE = 50
 LIST_HOST = "logins.invalid"
 #: squid's own name, under which it offers its cache manager.
 MANAGER_HOST = "squid.invalid"
@@ -144,6 +146,7 @@ class Bindings:
     #: Higher tokens are newer than the list, and count as live.
     last_token: int = 0
     live_tokens: frozenset[int] = frozenset()
+    revoked_tokens: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True)
@@ -155,6 +158,7 @@ class LoginList:
     allowed_targets: frozenset[str] = frozenset()
     denied_targets: frozenset[str] = frozenset()
     bindings: Bindings = Bindings()
+    proxy_deleted: bool = False
 
     @staticmethod
     def parse(text: bytes, previous: LoginList | None = None) -> LoginList:
@@ -165,10 +169,15 @@ class LoginList:
             serial=field(fields, "serial", int),
             allowed_targets=frozenset(map(normal_host, entries(fields, "allowedTargets", str))),
             denied_targets=frozenset(map(normal_host, entries(fields, "deniedTargets", str))),
+            proxy_deleted=field(fields, "proxyDeleted", bool, False),
         )
         given = fields.get("bindings")
         if given is not None:
-            bindings = Bindings(field(given, "lastToken", int), frozenset(entries(given, "liveTokens", int)))
+            bindings = Bindings(
+                last_token=field(given, "lastToken", int),
+                live_tokens=frozenset(entries(given, "liveTokens", int)),
+                revoked_tokens=frozenset(entries(given, "revokedTokens", int)),
+            )
             return replace(parsed, bindings=bindings)
         if previous and previous.proxy_uid == parsed.proxy_uid:
             return replace(parsed, bindings=previous.bindings)
@@ -180,7 +189,12 @@ class LoginList:
             "serial": self.serial,
             "allowedTargets": sorted(self.allowed_targets),
             "deniedTargets": sorted(self.denied_targets),
-            "bindings": {"lastToken": self.bindings.last_token, "liveTokens": sorted(self.bindings.live_tokens)},
+            "bindings": {
+                "lastToken": self.bindings.last_token,
+                "liveTokens": sorted(self.bindings.live_tokens),
+                "revokedTokens": sorted(self.bindings.revoked_tokens),
+            },
+            "proxyDeleted": self.proxy_deleted,
         }
         return json.dumps(fields)
 
@@ -189,6 +203,12 @@ class LoginList:
             return False
         is_live = int(token) in self.bindings.live_tokens or int(token) > self.bindings.last_token
         return uid != self.proxy_uid or not is_live
+
+    def is_revoked(self, token: str, uid: str) -> bool:
+        """Whether the tunnels of an ended binding get no more time."""
+        if self is DAMAGED_LIST:
+            return False
+        return uid != self.proxy_uid or self.proxy_deleted or int(token) in self.bindings.revoked_tokens
 
     def allows(self, host: str) -> bool:
         is_listed = not self.allowed_targets or is_within(host, self.allowed_targets)
@@ -398,15 +418,16 @@ def open_connections(key: Key, address: str, port: int) -> Iterator[Connection]:
             yield Connection(client=ends[1], server=ends[2], token=name[1], uid=name[2])
 
 
-def close(connection: Connection) -> None:
-    """Lets the kernel close a connection, because squid cannot close a single one."""
-    command = ["ss", "--kill", "--tcp", "--numeric", "--no-header", "src", connection.server, "dst", connection.client]
+def close(connections: list[Connection]) -> None:
+    """Lets the kernel close connections, because squid cannot close single ones."""
+    ends = " or ".join(f"( src {each.server} dst {each.client} )" for each in connections)
+    command = ["ss", "--kill", "--tcp", "--numeric", "--no-header", *ends.split()]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
-    binding = f"the ended binding {connection.token}"
+    bindings = f"the ended bindings {sorted({each.token for each in connections})}"
     if done.stdout and not done.stderr:
-        warn(f"Closing the connections of {binding}.")
+        warn(f"Closing the connections of {bindings}.")
     else:
-        warn(f"ss has not closed a connection of {binding}. The kernel needs CONFIG_INET_DIAG_DESTROY. {done.stderr}")
+        warn(f"ss has not closed a connection of {bindings}. The kernel needs CONFIG_INET_DIAG_DESTROY. {done.stderr}")
 
 
 def tell_systemd_that_we_listen() -> None:
@@ -432,9 +453,13 @@ def serve(options: argparse.Namespace) -> None:
             now = time.monotonic()
             ended = [each for each in connections if logins and logins.has_ended(each.token, each.uid)]
             ended_at = {each: ended_at.get(each, now) for each in ended}
-            for connection, since in ended_at.items():
-                if now - since >= options.close_tunnels_after:
-                    close(connection)
+            due = [
+                each
+                for each, since in ended_at.items()
+                if now - since >= options.close_tunnels_after or (logins and logins.is_revoked(each.token, each.uid))
+            ]
+            for start in range(0, len(due), CLOSED_AT_ONCE):
+                close(due[start : start + CLOSED_AT_ONCE])
         except (OSError, HTTPException) as error:
             warn(f"Cannot look for tunnels of ended bindings: {error}")
 

@@ -55,13 +55,17 @@ def probe_login(key: str, uid: str, host: str) -> Login:
     return Login(f"probe.{uid}.{digits[:12]}", digits[12:44])
 
 
-def login_list(uid: str, serial: int, last: int | None, live: Iterable[int] = (), **fields: Any) -> str:
+def login_list(
+    uid: str, serial: int, last: int | None, live: Iterable[int] = (), revoked: Iterable[int] = (), **fields: Any
+) -> str:
     """Returns the JSON of a list. `last` is the highest token so far, and `live` has the tokens that are still valid.
 
     The list has no bindings if `last` is None.
     """
     if last is not None:
         fields["bindings"] = {"lastToken": last, "liveTokens": list(live)}
+        if revoked:
+            fields["bindings"]["revokedTokens"] = list(revoked)
     return json.dumps({"proxyUID": uid, "serial": serial, "allowedTargets": [], "deniedTargets": [], **fields})
 
 

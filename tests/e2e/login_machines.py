@@ -76,10 +76,10 @@ def running_site(host: str = "127.0.0.1", port: int = 0) -> Iterator[int]:
 class MockInstance:
     """An instance in a mock cloud of its own."""
 
-    def __init__(self, folder: Path, site_port: int) -> None:
+    def __init__(self, folder: Path, site_port: int, close_tunnels_after: int) -> None:
         self._api = ("127.0.0.1", reserve_port())
         self._command = ["mock-cloud", "serve", f"--listen=127.0.0.1:{self._api[1]}", f"--state={folder}"]
-        self._command += ["--provision-delay=1ms", f"--close-tunnels-after={CLOSE_TUNNELS_AFTER}"]
+        self._command += ["--provision-delay=1ms", f"--close-tunnels-after={close_tunnels_after}"]
         self._command += [f"--connect-to={host}=127.0.0.1:{site_port}" for host in [*HOSTS, f"{SHOP}."]]
 
     def __enter__(self) -> "MockInstance":
@@ -194,10 +194,10 @@ def running_squid(*options: str, settings: tuple[str, ...] = (), **arguments: An
 
 
 @contextmanager
-def running_machine(kind: str, folder: Path) -> Iterator[Machine]:
+def running_machine(kind: str, folder: Path, close_tunnels_after: int = CLOSE_TUNNELS_AFTER) -> Iterator[Machine]:
     if kind == "squid":
-        with running_squid() as machine:
+        with running_squid(f"--close-tunnels-after={close_tunnels_after}") as machine:
             yield machine
     else:
-        with running_site() as port, MockInstance(folder, port) as instance:
+        with running_site() as port, MockInstance(folder, port, close_tunnels_after) as instance:
             yield Machine(instance, port)

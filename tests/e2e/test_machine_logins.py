@@ -260,6 +260,31 @@ def test_only_the_tunnels_of_ended_bindings_are_closed(
         assert not is_closed(download)
 
 
+@pytest.mark.parametrize(
+    "kind", [pytest.param("squid", marks=[*SQUID_MARKS, pytest.mark.needs("namespaces")]), "mock-cloud"]
+)
+def test_the_tunnels_of_revoked_bindings_get_no_grace(
+    kind: str, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    """Binding 1 is revoked, 2 is released, and 3 is live. Then their Proxy is deleted."""
+    if kind == "squid" and passes_in_own_network(request):
+        return
+    with running_machine(kind, tmp_path, close_tunnels_after=900) as machine, ExitStack() as stack:
+        keep = stack.enter_context
+        revoked = [keep(machine.tunnel(login)) for login in (*[lease(1)] * 200, lease(3, OTHER_UID))]
+        spared = [keep(machine.tunnel(login)) for login in (lease(2), lease(3))]
+        probe = keep(machine.tunnel(probe_login(KEY, UID, SHOP)))
+        machine.send_list(last=3, live=(3,), revoked=(1, 3))
+        # A list without bindings keeps the revocations.
+        machine.send_list(last=None)
+        wait_for("the end of the revoked tunnels", lambda: all(map(is_closed, revoked)))
+        assert all(map(machine.page_through, spared))
+
+        machine.send_list(last=2**63 - 1, proxyDeleted=True)
+        wait_for("the end of the other tunnels", lambda: all(map(is_closed, spared)))
+        assert machine.page_through(probe)
+
+
 # Lists
 
 

@@ -57,6 +57,8 @@ pub(crate) struct List {
     denied_targets: Vec<String>,
     /// Which bindings have ended. `None` has the same effect as a last token of 0: none has ended.
     bindings: Option<Bindings>,
+    #[serde(default)]
+    proxy_deleted: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,6 +68,9 @@ struct Bindings {
     last_token: u64,
     /// The tokens up to that one whose bindings have not ended.
     live_tokens: BTreeSet<u64>,
+    /// The ended bindings whose tunnels are closed at once.
+    #[serde(default)]
+    revoked_tokens: BTreeSet<u64>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -159,6 +164,14 @@ impl List {
             None => binding.token > 0,
         };
         binding.proxy_uid != self.proxy_uid || !is_live
+    }
+
+    /// Whether a binding has ended, and its tunnels get no more time.
+    pub(crate) fn is_revoked(&self, binding: &Binding) -> bool {
+        let bindings = self.bindings.as_ref();
+        let is_listed = bindings.is_some_and(|it| it.revoked_tokens.contains(&binding.token));
+        let is_proxy_gone = self.proxy_deleted || binding.proxy_uid != self.proxy_uid;
+        self.has_ended(binding) && (is_listed || is_proxy_gone)
     }
 
     /// Whether the lists of targets forbid this host.

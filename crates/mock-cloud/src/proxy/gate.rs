@@ -74,7 +74,8 @@ impl Gate {
             .await
     }
 
-    /// Waits until the tunnel of this caller has to close, which is `close_tunnels_after` after the end of its binding.
+    /// Waits until the tunnel of this caller has to close: when its binding is revoked, or `close_tunnels_after` after
+    /// any other end.
     pub(crate) async fn tunnel_expired(&self, caller: &Caller) {
         let Caller::Binding(binding) = caller else {
             return pending().await;
@@ -84,6 +85,7 @@ impl Gate {
             self.wait_until(|| self.has_ended(binding)).await;
             tokio::select! {
                 () = self.clock.sleep(self.close_tunnels_after) => return,
+                () = self.wait_until(|| self.list_says(|list| list.is_revoked(binding))) => return,
                 () = self.wait_until(|| !self.has_ended(binding)) => {},
             }
         }
