@@ -140,6 +140,7 @@ RULES: list[tuple[str, Layers | Below | NoCircle | Order]] = [
                 "controllers",
                 "ended_leases",
                 "metrics",
+                "namespaces",
                 "objects",
                 "past_bindings",
                 "proxy_traffic",

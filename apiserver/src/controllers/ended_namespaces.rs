@@ -65,7 +65,11 @@ impl EndedNamespace<'_> {
             while let Some(lease) = leases.get_latest(self.name, &name).await?
                 && self.owns(&lease)
             {
-                let is_deleted = self.context.remove_lease(&lease, DELETED).await?;
+                let is_revoked = true;
+                let is_deleted = self
+                    .context
+                    .remove_lease(&lease, DELETED, is_revoked)
+                    .await?;
                 if is_deleted {
                     break;
                 }
