@@ -106,7 +106,7 @@ def machine(number: int = 1, *, per_lease: bool = True) -> Iterator[Machine]:
                 squid, key, {"endpoint": endpoint, "auth": {"secretRef": {"name": name}, "perLease": per_lease}}
             )
         finally:
-            administer("DELETE", f"secrets/{name}", version="v1")
+            kubectl("delete", "secret", name, "--ignore-not-found")
 
 
 def wait_until_leasable(names: set[str]) -> None:
@@ -137,7 +137,9 @@ def squid_pool(name: str, size: int = 3, *, per_lease: bool = True) -> Iterator[
         spec = {"replicas": size, "template": template}
         pool = {"apiVersion": API_VERSION, "kind": "ProxyPool", "metadata": {"name": name}, "spec": spec}
         administer("POST", "proxypools", pool, API_VERSION)
-        stack.callback(kubectl, "delete", "proxypool", name, "--cascade=foreground", "--timeout=2m")
+        stack.callback(
+            kubectl, "delete", "proxypool", name, "--cascade=foreground", "--timeout=2m", "--ignore-not-found"
+        )
         wait_for("the members", lambda: len(members(name)) == size)
         names = [member["metadata"]["name"] for member in members(name)]
         for member, each in zip(names, machines, strict=True):
