@@ -224,6 +224,7 @@ async fn create_objects(client: &Client, count: usize) -> Result<()> {
             "source": source,
             "query": "load{name=\"{{name}}\"}",
             "kind": "Total",
+            "unchecked": true,
             "allowedNamespaces": {"names": [NAMESPACE]},
         });
         create(

@@ -51,9 +51,10 @@ spec:
   query: max(redis_key_size{namespace="{{namespace}}", key="{{name}}:waiting"})
   inFlightQuery: max(redis_key_size{namespace="{{namespace}}", key="{{name}}:running"})
   # The counter has no series until the first item is added. If nobody counts, the workers follow only the queue's length.
-  arrivalQuery: max(rate(redis_key_value{namespace="{{namespace}}", key="{{name}}:added"}[2m])) or vector(0)
+  # The range must be at least four scrape intervals. Prometheus scrapes once a minute by default.
+  arrivalQuery: max(rate(redis_key_value{namespace="{{namespace}}", key="{{name}}:added"}[4m])) or vector(0)
   clearSeconds: 120
-  # These two tell an empty queue from missing data. Without them, the last worker stays.
+  # These two tell an empty queue from missing data. Without them, no worker is removed.
   freshness:
     query: max(timestamp(redis_key_size{namespace="{{namespace}}", key="{{name}}:waiting"}))
     maxAgeSeconds: 120

@@ -93,7 +93,7 @@ spec:
                     minimum: 0.0
                     type: integer
                   scaleDownStabilizationSeconds:
-                    description: "How long the load must need fewer replicas before they are removed. Default: 300."
+                    description: "How long the load must need fewer replicas before they are removed. Default: 300, or the range of the query if that is longer and its MetricProfile has freshness and coverage."
                     format: int32
                     maximum: 3600.0
                     minimum: 0.0
@@ -249,7 +249,9 @@ spec:
                   properties:
                     advisory:
                       default: false
-                      description: Whether the metric can only add replicas. If it fails, the others decide.
+                      description: >-
+                        Whether the metric can only add replicas. If it fails, the others decide, so
+                        its MetricProfile needs no checks.
                       type: boolean
                     behavior:
                       description: How the replicas follow this metric. It overrides fields of `spec.behavior`.
@@ -285,7 +287,7 @@ spec:
                           minimum: 0.0
                           type: integer
                         scaleDownStabilizationSeconds:
-                          description: "How long the load must need fewer replicas before they are removed. Default: 300."
+                          description: "How long the load must need fewer replicas before they are removed. Default: 300, or the range of the query if that is longer and its MetricProfile has freshness and coverage."
                           format: int32
                           maximum: 3600.0
                           minimum: 0.0
@@ -356,11 +358,11 @@ spec:
                       minimum: 1.0
                       type: integer
                     maxAgeSeconds:
-                      default: 60
+                      default: 120
                       description: >-
                         How old a value of Prometheus may be, in seconds. A smaller limit of the
                         MetricProfile wins. If the profile has no `freshness`, only the time of the response is
-                        checked, and the condition MetricsChecked is False.
+                        checked. Allow two scrape intervals, because samples can arrive late.
                       format: int32
                       maximum: 3600.0
                       minimum: 1.0

@@ -143,7 +143,9 @@ spec:
                   it.
                 properties:
                   maxAgeSeconds:
-                    description: How old the last scrape may be, in seconds.
+                    description: >-
+                      How old the last scrape may be, in seconds. Allow two scrape intervals, because
+                      samples can arrive late.
                     format: int32
                     maximum: 3600.0
                     minimum: 1.0
@@ -192,7 +194,10 @@ spec:
                 minimum: 1.0
                 type: integer
               query:
-                description: The query. `{{namespace}}` and `{{name}}` stand for those of the workload.
+                description: >-
+                  The query. `{{namespace}}` and `{{name}}` stand for those of the workload. Give
+                  `rate()` a range of at least four scrape intervals, so that it has a result
+                  while the newest sample is still on its way.
                 maxLength: 4096
                 minLength: 1
                 type: string
@@ -216,7 +221,7 @@ spec:
                   query:
                     description: >-
                       A query of the number of pods that are in the value, such as `count(sum by
-                      (instance) (rate(http_requests_total{job="shop"}[2m])))`. Use the same series and
+                      (instance) (rate(http_requests_total{job="shop"}[4m])))`. Use the same series and
                       range as for the load.
                     maxLength: 4096
                     minLength: 1
@@ -243,6 +248,9 @@ spec:
                 maximum: 60.0
                 minimum: 1.0
                 type: integer
+              unchecked:
+                description: "Whether the value may remove replicas although the profile lacks `freshness`, or has neither `replicaCoverage` nor `coverage`. Old or incomplete data can then remove replicas that are needed. The checks that the profile has still apply. Default: false, so such a profile only adds replicas."
+                type: boolean
               unit:
                 description: The unit of the value, such as `requests/s`.
                 maxLength: 63

@@ -9,8 +9,8 @@ spec:
   # The load of all replicas together.
   kind: Total
   unit: requests/s
-  # The range must be at least twice the scrape interval, which is one minute by default.
-  query: sum(rate(http_requests_total{namespace="{{namespace}}", app="{{name}}"}[2m]))
+  # The range must be at least four scrape intervals. Prometheus scrapes once a minute by default.
+  query: sum(rate(http_requests_total{namespace="{{namespace}}", app="{{name}}"}[4m]))
   allowedNamespaces:
     names:
     - production
@@ -21,7 +21,7 @@ spec:
   staleMayScaleUp: true
   # Counts the pods that are in the value, so that missing ones do not look like less load.
   replicaCoverage:
-    query: count(sum by (instance) (rate(http_requests_total{namespace="{{namespace}}", app="{{name}}"}[2m])))
+    query: count(sum by (instance) (rate(http_requests_total{namespace="{{namespace}}", app="{{name}}"}[4m])))
 ---
 apiVersion: autoscale.example.com/v1alpha1
 kind: AutoScaler

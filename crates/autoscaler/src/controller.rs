@@ -23,6 +23,7 @@ use super::in_memory_state::InMemoryState;
 use super::instrumentation::OVERWRITTEN;
 use super::plan::{self, Action, State};
 use super::policy;
+use super::safeguards::lengthen_default_windows;
 use super::status_writer::{self, StatusWriter};
 use super::target::Lookup;
 use super::zero;
@@ -166,6 +167,12 @@ fn build_state<'a>(
     memory: &InMemoryState,
 ) -> State<'a> {
     let mut policy = policy::build(scaler, ctx.max_replicas_limit, ctx.clock.now());
+    if let Ok(policy) = &mut policy {
+        // A profile that cannot be found makes its metric fail, which reports the error.
+        lengthen_default_windows(policy, scaler, |metric| {
+            ctx.metric_reader.find_profile(scaler, metric).ok()
+        });
+    }
     let zero_obstacle = zero::find_obstacle(scaler, |metric| {
         ctx.metric_reader.find_profile(scaler, metric)
     });

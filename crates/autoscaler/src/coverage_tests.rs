@@ -235,17 +235,6 @@ fn an_older_profile_notices_missing_pods_once_its_series_have_matched_the_replic
 }
 
 #[test]
-fn a_window_below_the_range_is_reported() {
-    let profile = json!({"replicaCoverage": {"query": "count(a)"}});
-    for (window, reason) in [(119, Some("WindowTooShort")), (120, None)] {
-        let scaler = json!({"behavior": {"scaleDownStabilizationSeconds": window}});
-        let value = polled_metric(&profile, &scaler).poll(0, 2, 2, responses(1.0, 2.0, 1.0));
-        let missing = value.checks.unwrap().err();
-        assert_eq!(missing.map(|check| check.reason), reason, "{window}");
-    }
-}
-
-#[test]
 fn an_empty_rate_of_a_metric_with_samples_names_the_range() {
     for (freshness, names_range) in [(answer(0.0), true), (empty_answer(), false)] {
         let responses = Responses {

@@ -31,6 +31,9 @@ pub(super) fn explain(reason: Reason) -> &'static str {
         Reason::MetricsPartiallyUnavailable | Reason::AllMetricsFailed => {
             "metrics are missing, so no replicas are removed"
         },
+        Reason::MetricsUnchecked => {
+            "no replicas are removed until each MetricProfile has freshness and coverage, or unchecked: true"
+        },
         Reason::FailureFloor => {
             "metrics have failed for so long that the floor for failures applies"
         },

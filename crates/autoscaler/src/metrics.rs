@@ -28,7 +28,7 @@ use super::queries::Queries;
 use super::query_budgets::QueryBudgets;
 use super::readiness::Readiness;
 use super::response::QueryError;
-use super::safeguards::{MissingCheck, check_window, checked_range, find_missing_check, max_age};
+use super::safeguards::{Checks, checked_range, max_age};
 use super::target::Target;
 
 /// The time limit for the demand of a pool.
@@ -54,8 +54,8 @@ pub(super) struct MetricValue {
     pub(super) coverage: Option<Coverage>,
     /// How old the data are, in seconds, if the profile has `freshness`.
     pub(super) age: Option<f64>,
-    /// Whether its MetricProfile notices wrong values. None without a profile.
-    pub(super) checks: Option<Result<(), MissingCheck>>,
+    /// Whether its MetricProfile notices wrong values. None without a profile, and for an advisory metric.
+    pub(super) checks: Option<Checks>,
     /// How far back its queries read, if its profile can tell that data are missing. Otherwise it is zero.
     pub(super) range: Duration,
     /// How old its data may be. Zero without a profile.
@@ -89,10 +89,9 @@ impl MetricValue {
     ) -> Self {
         let has_empty_answer = responses.as_ref().is_ok_and(Responses::has_empty_answer);
         let value = responses.and_then(|responses| responses.interpret(profile, metric));
-        let missing = find_missing_check(profile).or_else(|| check_window(profile, metric));
         Self {
             has_empty_answer,
-            checks: Some(missing.map_or(Ok(()), Err)),
+            checks: Checks::of(profile, metric),
             range: checked_range(profile),
             max_age: Duration::from_secs(max_age(profile, metric).into()),
             ..value.unwrap_or_else(Self::from)

@@ -106,7 +106,7 @@ impl Responses {
         }
         let message = format!(
             "{error}, although the metric has samples. rate() needs two scrapes within its range of {range} s: if this \
-             lasts, make the range at least twice the scrape interval"
+             lasts, make the range at least four scrape intervals, because samples can arrive late"
         );
         QueryError::new(error.failure, message)
     }

@@ -24,10 +24,10 @@ use super::testing::{PolledMetric, answer, empty_answer};
 const TICK: u32 = 5;
 /// The time between two polls, in each of which the AutoScaler reads the metric and decides.
 const POLL: u32 = 15;
-/// The range of the `rate()` in the query.
-const RANGE: u32 = 120;
 /// How far VictoriaMetrics lags behind the present.
 const VICTORIA_DELAY: u32 = 30;
+/// How long a sample needs to reach a server that gets it by remote write.
+const REMOTE_WRITE_DELAY: u32 = 15;
 const MINUTE: u32 = 60;
 
 /// The `targetPerReplica` of the sample AutoScaler.
@@ -36,13 +36,27 @@ const LOAD_PER_REPLICA: f64 = 100.0;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Server {
     Prometheus,
+    /// A Prometheus that gets its samples late, from another one.
+    RemoteWrite,
     VictoriaMetrics,
+}
+
+impl Server {
+    /// The latest time of a sample that a query for the time `end` can see.
+    fn newest_sample(self, end: f64) -> f64 {
+        match self {
+            Self::Prometheus | Self::VictoriaMetrics => end,
+            Self::RemoteWrite => end - f64::from(REMOTE_WRITE_DELAY),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Setup {
     server: Server,
     scrape_interval: u32,
+    /// The range of the `rate()` in the queries.
+    range: u32,
     /// How long a new pod needs to become ready.
     start_up: u32,
     /// Whether the AutoScaler keeps the preset of the sample, or has the default settings.
@@ -87,7 +101,9 @@ impl Simulation {
     fn new(setup: Setup, replicas: u32, load: f64) -> Self {
         let sample = include_str!("../../../config/samples/autoscaler.yaml");
         let (profile, scaler) = sample.split_once("\n---\n").unwrap();
-        let profile = serde_saphyr::from_str(profile).unwrap();
+        assert!(profile.contains("[4m]"));
+        let profile = profile.replace("[4m]", &format!("[{}s]", setup.range));
+        let profile = serde_saphyr::from_str(&profile).unwrap();
         let mut scaler: AutoScaler = serde_saphyr::from_str(scaler).unwrap();
         if !setup.has_preset {
             scaler.spec.preset = None;
@@ -166,10 +182,10 @@ impl Simulation {
                 });
             }
         }
-        // No query reads samples that are five minutes old.
+        // No query reads samples that are six minutes old.
         for pod in &mut self.pods {
             pod.samples
-                .retain(|scrape| f64::from(now) - scrape.time < 300.0);
+                .retain(|scrape| f64::from(now) - scrape.time < 360.0);
         }
         self.pods
             .retain(|pod| !pod.is_removed || !pod.samples.is_empty());
@@ -211,7 +227,7 @@ impl Simulation {
     fn query(&self) -> Responses {
         let now = f64::from(self.now);
         let end = match self.setup.server {
-            Server::Prometheus => now,
+            Server::Prometheus | Server::RemoteWrite => now,
             Server::VictoriaMetrics => now - f64::from(VICTORIA_DELAY),
         };
         let rates = self.pods.iter().filter_map(|pod| pod.rate(self.setup, end));
@@ -220,7 +236,7 @@ impl Simulation {
             .iter()
             .flat_map(|pod| &pod.samples)
             .map(|scrape| scrape.time)
-            .filter(|time| *time <= end);
+            .filter(|time| *time <= self.setup.server.newest_sample(end));
         let result = |number: Option<f64>| number.map_or_else(empty_answer, answer);
         let sum = |a, b| a + b;
         Responses {
@@ -286,14 +302,14 @@ impl Simulation {
     /// The part of the true load that the AutoScaler must know of by now. Even complete data show a rise only after the
     /// query's range, one scrape and the delay of VictoriaMetrics.
     fn lasting_load(&self) -> f64 {
-        let seconds = RANGE + self.setup.scrape_interval + VICTORIA_DELAY;
+        let seconds = self.setup.range + self.setup.scrape_interval + VICTORIA_DELAY;
         let ticks = usize::try_from(seconds / TICK).unwrap();
         let recent = self.loads.iter().rev().take(ticks).copied();
         recent.fold(f64::INFINITY, f64::min)
     }
 }
 
-/// The setups with the default settings.
+/// The setups with the default settings, and with the range that the docs prescribe.
 fn setups() -> Vec<Setup> {
     let mut setups = Vec::new();
     for server in [Server::Prometheus, Server::VictoriaMetrics] {
@@ -301,6 +317,7 @@ fn setups() -> Vec<Setup> {
             setups.push(Setup {
                 server,
                 scrape_interval,
+                range: 4 * scrape_interval,
                 start_up,
                 has_preset: false,
             });
@@ -319,10 +336,11 @@ fn setups_with_and_without_preset() -> Vec<Setup> {
     setups().into_iter().flat_map(both).collect()
 }
 
-/// benches/README.md states these times.
+/// benches/README.md states these times for a range of two minutes. A longer range shows the fall later by the difference.
 #[test]
 fn twenty_replicas_become_two_in_the_documented_time() {
     for setup in setups() {
+        let longer_range = setup.range.saturating_sub(2 * MINUTE);
         for fault in [Fault::None, Fault::Flaky, Fault::Missing(1)] {
             // The load falls from what 20 replicas serve to `load`. Shrinking to 2 replicas may take `minutes`.
             for (load, minutes) in [(50.0, 19), (150.0, 25), (195.0, 25)] {
@@ -333,12 +351,32 @@ fn twenty_replicas_become_two_in_the_documented_time() {
                 let took = simulation.changed_at - fell_at;
                 let case = format!("{setup:?}, {fault:?}, {load}: {took} s");
                 assert_eq!(simulation.replicas, 2, "{case}");
-                assert!(took <= minutes * MINUTE, "{case}");
+                assert!(took <= minutes * MINUTE + longer_range, "{case}");
                 assert!(
                     fault != Fault::None || simulation.degraded_polls == 0,
                     "{case}"
                 );
             }
+        }
+    }
+}
+
+/// With one scrape a minute, the newest sample is on its way at every fourth poll.
+#[test]
+fn late_samples_are_no_gap_and_remove_only_the_replicas_that_are_not_needed() {
+    for has_preset in [false, true] {
+        let setup = Setup {
+            server: Server::RemoteWrite,
+            scrape_interval: 60,
+            range: 4 * MINUTE,
+            start_up: 10,
+            has_preset,
+        };
+        for (replicas, load, needed) in [(3, 150.0, 2), (9, 880.0, 9), (9, 450.0, 5)] {
+            let mut simulation = Simulation::new(setup, replicas, load);
+            simulation.run(25 * MINUTE, load, Fault::None);
+            assert_eq!(simulation.degraded_polls, 0, "{setup:?}, {load}");
+            assert_eq!(simulation.replicas, needed, "{setup:?}, {load}");
         }
     }
 }

@@ -170,6 +170,7 @@ fn select_for_events(conditions: &[Condition], before: &[Condition]) -> Vec<Cond
     let types = [
         c::TARGET_AVAILABLE,
         c::METRICS_AVAILABLE,
+        c::METRICS_CHECKED,
         c::ABLE_TO_SCALE,
         c::FLOORS_VALID,
     ];

@@ -17,6 +17,7 @@ use super::safeguards::find_missing_check;
 ///
 /// The last replica may go only if some metric can show work while no replica runs, and every profile can tell "no work" from
 /// "no data". Advisory metrics, which can only add replicas, do not count, because their failure would not prevent the removal.
+/// A profile's `unchecked` makes no difference here, because a failed exporter would leave the workload without replicas for good.
 pub(super) fn find_obstacle(
     scaler: &AutoScaler,
     find_profile: impl Fn(&ScalingMetric) -> Result<Arc<MetricProfile>, QueryError>,
@@ -59,7 +60,9 @@ pub(super) fn find_obstacle(
             "no metric would bring the workload back: use a MetricProfile of the kind Backlog, or set minReplicas to 1",
         ));
     }
-    first_missing_check.map(|check| keep_one(check.reason, &check.message))
+    let check = first_missing_check?;
+    let cause = format!("{}: {}", check.problem, check.remedy);
+    Some(keep_one(check.reason, &cause))
 }
 
 /// Returns an obstacle if the profile of a queue lacks `coverage`. `replicaCoverage` is not enough, because it counts workers and
@@ -101,6 +104,7 @@ mod tests {
         if checks.contains("coverage") {
             spec["coverage"] = json!({"query": "c", "minimum": 1});
         }
+        spec["unchecked"] = json!(checks.contains("unchecked"));
         let spec = serde_json::from_value(spec).unwrap_or_else(|error| panic!("{name}: {error}"));
         Ok(Arc::new(MetricProfile::new(name, spec)))
     }
@@ -145,6 +149,11 @@ mod tests {
             (
                 "Deployment",
                 json!([metric("Backlog coverage")]),
+                Some("NoFreshnessQuery"),
+            ),
+            (
+                "Deployment",
+                json!([metric("Backlog coverage unchecked")]),
                 Some("NoFreshnessQuery"),
             ),
             (

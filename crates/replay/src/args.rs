@@ -86,7 +86,8 @@ impl ModelArgs {
         let least = delay.scrape_interval * 2;
         ensure!(
             delay.rate_window.is_zero() || delay.rate_window >= least,
-            "rate() needs two scrapes in its window: set --rate-window to {least:#} or more, or to 0s for a gauge"
+            "rate() needs two scrapes in its window: set --rate-window to {least:#} or more (a query should have four \
+             scrape intervals), or to 0s for a gauge"
         );
         Ok(delay)
     }

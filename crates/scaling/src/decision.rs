@@ -73,6 +73,8 @@ pub enum Stage {
     Maximum,
     /// Raises to what the forecasts need. It follows `Largest`, if there are forecasts.
     Forecast,
+    /// Prevents a decrease within the bounds. It follows `Bounds`, if a metric is unchecked.
+    Checks,
 }
 
 /// The result of a stage.
@@ -154,6 +156,8 @@ pub enum Reason {
     BoundsEnforced,
     /// A forecast expects more load than there is now.
     Forecast,
+    /// A metric could be too low without anybody noticing, so it only adds replicas.
+    MetricsUnchecked,
 }
 
 impl fmt::Display for Reason {

@@ -59,10 +59,11 @@ pub fn evaluate(
     // Floors come after the window for scaling up, so they do not wait for it, and before the bounds, which limit them too.
     let floored = stages::raise_to_floor(after_failures.replicas, policy, failing_for);
     let bounded = stages::limit_to_bounds(floored.replicas, policy, current, degraded);
+    let checked = stages::keep_while_unchecked(bounded.replicas, policy, current);
 
     // These stages slow the change down, which may leave the replicas outside of the bounds.
     let after_window =
-        stages::stabilize_decrease(bounded.replicas, policy, current, &metrics, memory, now);
+        stages::stabilize_decrease(checked.replicas, policy, current, &metrics, memory, now);
     let after_interval =
         stages::limit_decrease_interval(after_window.replicas, policy, current, memory, now);
     let stepped = stages::limit_step(
@@ -80,7 +81,7 @@ pub fn evaluate(
     let capped = stages::never_raise_above_maximum(after_pause.replicas, policy, current);
 
     // The decision lists the results in the order in which the stages have run.
-    let mut results = Vec::with_capacity(12);
+    let mut results = Vec::with_capacity(13);
     results.push((Stage::Largest, largest));
     if !forecasts.is_empty() {
         results.push((Stage::Forecast, forecast));
@@ -90,6 +91,11 @@ pub fn evaluate(
         (Stage::Failures, after_failures),
         (Stage::Floors, floored),
         (Stage::Bounds, bounded),
+    ]);
+    if policy.has_unchecked_metric {
+        results.push((Stage::Checks, checked));
+    }
+    results.extend([
         (Stage::Stabilization, after_window),
         (Stage::DecreaseInterval, after_interval),
         (Stage::Steps, stepped),
@@ -138,6 +144,10 @@ fn recommend_and_record(
             observed.record_missing(metric, now);
             None
         };
+        // Once the metric has its checks, a decrease waits for a full window of checked values.
+        if policy.has_unchecked_metric {
+            observed.restart_observation();
+        }
         decisions.push(MetricDecision {
             sample,
             recommended,

@@ -125,6 +125,11 @@ impl MetricMemory {
         self.lowest.record(now, window, replicas, u32::min);
     }
 
+    /// Lets the observation begin again with the next complete value. The windows keep their recommendations.
+    pub(crate) fn restart_observation(&mut self) {
+        self.observed_since = None;
+    }
+
     /// How long the metric has had values without a longer gap.
     pub(crate) fn observed_for(&self, now: SignedDuration) -> SignedDuration {
         self.observed_since

@@ -8,8 +8,8 @@ use jiff::SignedDuration;
 /// The settings of one autoscaler.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
-    /// Changes whenever another field changes, except `floor` and `converge`. After a change, nothing shrinks until the
-    /// new policy has observed a full stabilization window.
+    /// Changes whenever another field changes, except `floor`, `converge` and `has_unchecked_metric`. After a change,
+    /// nothing shrinks until the new policy has observed a full stabilization window.
     pub revision: u64,
     /// The fewest replicas that the target may have.
     pub min_replicas: u32,
@@ -25,6 +25,9 @@ pub struct Policy {
     pub floor: Option<u32>,
     /// Whether a target above `max_replicas` is reduced although metrics fail.
     pub converge: bool,
+    /// Whether a metric that is not advisory could be too low without anybody noticing. Only replicas above `max_replicas` are
+    /// removed then.
+    pub has_unchecked_metric: bool,
     /// The replicas do not change in this direction.
     pub paused_direction: Option<Direction>,
     /// Whether a target with 0 replicas is raised to `min_replicas`. Otherwise it counts as switched off by hand.

@@ -27,6 +27,7 @@ pub(super) struct Environment {
 
 impl Environment {
     /// Creates the namespace, the MetricProfile of the same name, and the Deployment `shop` with the given number of replicas.
+    /// The profile has one plain query, and may remove replicas because it has `unchecked`.
     pub(super) async fn new(
         cluster: &'static Cluster,
         name: &'static str,
@@ -46,6 +47,7 @@ impl Environment {
             "source": "main",
             "query": "sum(rate(requests{namespace=\"{{namespace}}\",app=\"{{name}}\"}[1m]))",
             "kind": "Total",
+            "unchecked": true,
             "allowedNamespaces": {"names": [name]},
             "timeoutSeconds": 1,
         });

@@ -15,6 +15,7 @@ mod queue;
 mod replicas;
 mod surplus;
 mod targets;
+mod unchecked;
 mod wrong_values;
 
 use crawl_api::autoscale::auto_scaler::{AutoScaler, AutoScalerStatus};

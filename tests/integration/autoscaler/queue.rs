@@ -340,7 +340,7 @@ impl Recipe {
             .spec
             .arrival_query
             .unwrap()
-            .replace("[2m]", &format!("[{seconds}s]"));
+            .replace("[4m]", &format!("[{seconds}s]"));
         let change = json!({"spec": {"arrivalQuery": query}});
         patch(&self.profiles(), "redis-queue", change).await;
         let behavior = json!({

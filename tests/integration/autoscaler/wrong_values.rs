@@ -68,7 +68,7 @@ async fn partial_failed_and_old_responses_remove_nothing_and_a_hint_does_not_cou
         (response(500, Some(100), 0, &json!({})), "HTTP 500"),
         (
             response(200, Some(100), 3600, &json!({})),
-            "dated more than 60 s ago",
+            "dated more than 120 s ago",
         ),
     ] {
         environment.prometheus.set(answer);
@@ -113,7 +113,7 @@ async fn a_profile_says_what_it_cannot_notice_and_limits_the_range_of_its_querie
             .wait_for_condition("shop", "MetricsChecked", status, reason)
             .await
     };
-    let message = wait_for_checked("False", "NoFreshnessQuery").await;
+    let message = wait_for_checked("True", "ChecksWaived").await;
     assert!(
         message.contains("MetricProfile scale-checks cannot notice stale data"),
         "{message}"
@@ -140,7 +140,7 @@ async fn a_profile_says_what_it_cannot_notice_and_limits_the_range_of_its_querie
             "{series}\n{metrics}"
         );
     }
-    assert!(!metrics.contains("NoFreshnessQuery"), "{metrics}");
+    assert!(!metrics.contains("ChecksWaived"), "{metrics}");
 
     environment
         .change_profile(json!({"maxRangeSeconds": 30}))

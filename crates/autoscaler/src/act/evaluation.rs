@@ -19,6 +19,7 @@ use crate::in_memory_state::{Evaluation, InMemoryState};
 use crate::metrics::{MetricValue, Subject};
 use crate::other_writers::limit_removals;
 use crate::plan::State;
+use crate::safeguards::Checks;
 use crate::status_writer::StatusWriter;
 use crate::target::{Target, Written};
 
@@ -186,8 +187,14 @@ fn run_engine(
         uid: &target.uid,
         replicas: target.replicas,
     };
+    let policy = Policy {
+        has_unchecked_metric: values
+            .iter()
+            .any(|value| matches!(value.checks, Some(Checks::Missing { .. }))),
+        ..subject.policy.clone()
+    };
     let decision = scaling::evaluate(
-        subject.policy,
+        &policy,
         engine_target,
         &samples,
         &forecasts,

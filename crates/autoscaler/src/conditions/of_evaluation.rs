@@ -12,6 +12,7 @@ use crate::explain::explain;
 use crate::in_memory_state::Evaluation;
 use crate::metrics::MetricValue;
 use crate::plan::State;
+use crate::safeguards::Checks;
 
 /// Says whether all metrics have complete values, and lists the problems of those that do not.
 pub(super) fn metrics_available(state: &State<'_>, evaluation: &Evaluation) -> ConditionUpdate {
@@ -99,29 +100,26 @@ pub(super) fn degraded(decision: &Decision, metrics: &ConditionUpdate) -> Condit
     ConditionUpdate::new(c::DEGRADED, decision.degraded, &metrics.reason, message)
 }
 
-/// Says whether all MetricProfiles can notice stale or incomplete data. None if no metric has a profile.
+/// Says whether all MetricProfiles can notice stale or incomplete data. The reason is that of the gravest finding, and the message
+/// has all of them. None if no metric needs checks.
 pub(super) fn metrics_checked(evaluation: &Evaluation) -> Option<ConditionUpdate> {
-    let checks: Vec<_> = evaluation
+    let mut checks: Vec<_> = evaluation
         .values
         .iter()
         .filter_map(|value| value.checks.as_ref())
         .collect();
-    if checks.is_empty() {
-        return None;
-    }
-    let missing: Vec<_> = checks
-        .iter()
-        .filter_map(|check| check.as_ref().err())
-        .collect();
-    let reason = match missing.first() {
-        Some(first) => first.reason,
-        None => c::REASON_FRESHNESS_AND_COVERAGE,
+    checks.sort();
+    checks.dedup();
+    let (is_checked, reason) = match checks.first()? {
+        Checks::Missing { reason, .. } => (false, *reason),
+        Checks::WindowTooShort(_) => (false, c::REASON_WINDOW_TOO_SHORT),
+        Checks::Waived(_) => (true, c::REASON_CHECKS_WAIVED),
+        Checks::Complete => (true, c::REASON_FRESHNESS_AND_COVERAGE),
     };
-    let mut messages: Vec<_> = missing.iter().map(|check| check.message.as_str()).collect();
-    messages.dedup();
+    let messages: Vec<_> = checks.iter().filter_map(|found| found.message()).collect();
     Some(ConditionUpdate::new(
         c::METRICS_CHECKED,
-        missing.is_empty(),
+        is_checked,
         reason,
         messages.join("; "),
     ))

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use super::{RANGE, Server, Setup};
+use super::{Server, Setup};
 
 pub(super) struct Pod {
     pub(super) ready_at: u32,
@@ -25,9 +25,11 @@ pub(super) struct Scrape {
 impl Pod {
     /// What the server's `rate()` gives for this pod, for the range that ends at `end`.
     pub(super) fn rate(&self, setup: Setup, end: f64) -> Option<f64> {
-        let start = end - f64::from(RANGE);
+        let start = end - f64::from(setup.range);
         match setup.server {
-            Server::Prometheus => self.prometheus_rate(start, end),
+            Server::Prometheus | Server::RemoteWrite => {
+                self.prometheus_rate(start, end, setup.server.newest_sample(end))
+            },
             Server::VictoriaMetrics => self.victoria_rate(start, end, setup.scrape_interval),
         }
     }
@@ -55,10 +57,15 @@ impl Pod {
         Some((last.requests - first.requests) / sampled)
     }
 
-    fn prometheus_rate(&self, start: f64, end: f64) -> Option<f64> {
-        let first = self.samples_within(start, end).next()?;
-        let last = self.samples_within(start, end).next_back()?;
-        let steps: f64 = self.samples_within(start, end).skip(1).map(|_| 1.0).sum();
+    /// Samples after the time `newest` have not arrived yet.
+    fn prometheus_rate(&self, start: f64, end: f64, newest: f64) -> Option<f64> {
+        let first = self.samples_within(start, newest).next()?;
+        let last = self.samples_within(start, newest).next_back()?;
+        let steps: f64 = self
+            .samples_within(start, newest)
+            .skip(1)
+            .map(|_| 1.0)
+            .sum();
         if steps <= 0.0 {
             // A rate needs two samples.
             return None;
@@ -72,6 +79,6 @@ impl Pod {
         // and `min` ignores it.
         let to_start = (first.time - start).min(sampled * first.requests / increase);
         let extrapolated = sampled + extend(to_start) + extend(end - last.time);
-        Some(increase * extrapolated / sampled / f64::from(RANGE))
+        Some(increase * extrapolated / sampled / (end - start))
     }
 }

@@ -282,11 +282,11 @@ pub struct ScalingMetric {
     #[schemars(range(min = 1, max = 1_000_000))]
     pub in_flight_per_replica: Option<u32>,
     /// How old a value of Prometheus may be, in seconds. A smaller limit of the MetricProfile wins. If the profile has no
-    /// `freshness`, only the time of the response is checked, and the condition MetricsChecked is False.
+    /// `freshness`, only the time of the response is checked. Allow two scrape intervals, because samples can arrive late.
     #[serde(default = "default_max_age")]
     #[schemars(range(min = 1, max = 3600))]
     pub max_age_seconds: u32,
-    /// Whether the metric can only add replicas. If it fails, the others decide.
+    /// Whether the metric can only add replicas. If it fails, the others decide, so its MetricProfile needs no checks.
     #[serde(default)]
     pub advisory: bool,
     /// How the replicas follow this metric. It overrides fields of `spec.behavior`.
@@ -393,7 +393,7 @@ fn default_poll_interval() -> u32 {
     15
 }
 fn default_max_age() -> u32 {
-    60
+    120
 }
 
 /// The observed state of an autoscaler. Each field is the result of its own stage.

@@ -58,7 +58,8 @@ pub struct ScalingBehavior {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 3600))]
     pub scale_up_stabilization_seconds: Option<u32>,
-    /// How long the load must need fewer replicas before they are removed. Default: 300.
+    /// How long the load must need fewer replicas before they are removed. Default: 300, or the range of the query if that is
+    /// longer and its MetricProfile has freshness and coverage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 3600))]
     pub scale_down_stabilization_seconds: Option<u32>,

@@ -23,7 +23,7 @@ pub const PAUSED: &str = "Paused";
 pub const DRY_RUN: &str = "DryRun";
 /// The workload stays outside of `minReplicas` and `maxReplicas`: until the metrics recover, or because of `pausedDirection`.
 pub const OUT_OF_BOUNDS: &str = "OutOfBounds";
-/// The MetricProfiles have queries that notice stale and incomplete data.
+/// Each MetricProfile that can remove replicas has queries that notice stale and incomplete data, or has `unchecked`.
 pub const METRICS_CHECKED: &str = "MetricsChecked";
 /// All floors can be used. If this is False, the invalid floors are skipped.
 pub const FLOORS_VALID: &str = "FloorsValid";
@@ -60,9 +60,11 @@ pub const REASON_ALL_METRICS_FAILED: &str = "AllMetricsFailed";
 
 /// All MetricProfiles have `freshness`, and `replicaCoverage` or `coverage`.
 pub const REASON_FRESHNESS_AND_COVERAGE: &str = "FreshnessAndCoverage";
-/// A MetricProfile cannot notice stale data.
+/// A MetricProfile lacks one of these queries, and may remove replicas because it has `unchecked`.
+pub const REASON_CHECKS_WAIVED: &str = "ChecksWaived";
+/// A MetricProfile cannot notice stale data, so no replicas are removed.
 pub const REASON_NO_FRESHNESS_QUERY: &str = "NoFreshnessQuery";
-/// A MetricProfile cannot notice that a part of the scrapes fails.
+/// A MetricProfile cannot notice that a part of the scrapes fails, so no replicas are removed.
 pub const REASON_NO_COVERAGE_QUERY: &str = "NoCoverageQuery";
 /// The stabilization window for scaling down is shorter than the range of a query, so a gap in the data can remove replicas.
 pub const REASON_WINDOW_TOO_SHORT: &str = "WindowTooShort";

@@ -1,7 +1,8 @@
 //! `MetricProfile`: a Prometheus query that administrators offer to AutoScalers, which refer to it by name.
 //!
 //! The *value* is the result of that query. Further queries can check it: *freshness* shows how old the value is, and
-//! *coverage* shows whether the data of some pods or exporters is missing from it.
+//! *coverage* shows whether the data of some pods or exporters is missing from it. Without both, the value only adds
+//! replicas, unless the profile has `unchecked`.
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
@@ -61,7 +62,8 @@ pub struct MetricProfileSpec {
     /// The Prometheus server, by its name in the operator's configuration.
     #[schemars(length(min = 1, max = 63))]
     pub source: String,
-    /// The query. `{{namespace}}` and `{{name}}` stand for those of the workload.
+    /// The query. `{{namespace}}` and `{{name}}` stand for those of the workload. Give `rate()` a range of at least four scrape
+    /// intervals, so that it has a result while the newest sample is still on its way.
     #[schemars(length(min = 1, max = 4096))]
     #[x_kube(
         validation = Rule::new("!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')")
@@ -125,6 +127,11 @@ pub struct MetricProfileSpec {
     /// the value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coverage: Option<Coverage>,
+    /// Whether the value may remove replicas although the profile lacks `freshness`, or has neither `replicaCoverage` nor `coverage`.
+    /// Old or incomplete data can then remove replicas that are needed. The checks that the profile has still apply. Default: false,
+    /// so such a profile only adds replicas.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchecked: bool,
     /// What an empty answer means: Failure, or Zero if the series disappears without load.
     #[serde(default)]
     pub empty_means: EmptyMeaning,
@@ -163,7 +170,7 @@ pub struct Freshness {
             .message("the only placeholders are {{namespace}} and {{name}}")
     )]
     pub query: String,
-    /// How old the last scrape may be, in seconds.
+    /// How old the last scrape may be, in seconds. Allow two scrape intervals, because samples can arrive late.
     #[schemars(range(min = 1, max = 3600))]
     pub max_age_seconds: u32,
 }
@@ -190,7 +197,7 @@ pub struct Coverage {
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaCoverage {
     /// A query of the number of pods that are in the value, such as
-    /// `count(sum by (instance) (rate(http_requests_total{job="shop"}[2m])))`. Use the same series and range as for the load.
+    /// `count(sum by (instance) (rate(http_requests_total{job="shop"}[4m])))`. Use the same series and range as for the load.
     #[schemars(length(min = 1, max = 4096))]
     #[x_kube(
         validation = Rule::new("!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')")
@@ -238,6 +245,7 @@ impl MetricProfileSpec {
             stale_may_scale_up: false,
             replica_coverage: None,
             coverage: None,
+            unchecked: false,
             empty_means: EmptyMeaning::default(),
         }
     }

@@ -70,6 +70,8 @@ pub fn build_policy(spec: &AutoScalerSpec, revision: u64) -> Result<Policy, Inva
         floor: None,
         // The spec has no field for this, so a workload above `maxReplicas` is not reduced while its metrics fail.
         converge: false,
+        // This depends on the MetricProfiles, which the spec only names.
+        has_unchecked_metric: false,
         paused_direction: spec.paused_direction.map(|direction| match direction {
             ScaleDirection::Up => Direction::Up,
             ScaleDirection::Down => Direction::Down,

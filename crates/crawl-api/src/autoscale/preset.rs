@@ -16,7 +16,9 @@ const UP_TOLERANCE: f64 = 0.05;
 /// The share by which the load may fall below the target before replicas are removed.
 const DOWN_TOLERANCE: f64 = 0.1;
 
-/// The usual delay of a metric, in seconds: half the range of a `rate()` over one minute.
+/// The usual delay of a metric, in seconds: half the range of a `rate()` over four scrapes
+/// that are 15 s apart. It also serves for a range of four minutes, where replays of public load
+/// gain nothing from looking further ahead.
 const METRIC_DELAY_SECONDS: u32 = 30;
 
 /// The recommended settings for a MetricProfile of the kind Total. They stand for `scaleDownMaxStep: 100%`,

@@ -57,7 +57,7 @@ fn describe_decision(decision: &LastDecision, conditions: &[Condition]) -> Vec<S
         }
     }
     // A true condition may have a remark. A false one is shown under ATTENTION.
-    for type_ in [c::METRICS_AVAILABLE, c::LEASES_SERVED] {
+    for type_ in [c::METRICS_AVAILABLE, c::METRICS_CHECKED, c::LEASES_SERVED] {
         if let Some(condition) = find(conditions, type_)
             && condition.status == "True"
             && !condition.message.is_empty()

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
-use crawl_api::autoscale::conditions::{LEASES_SERVED, METRICS_CHECKED};
+use crawl_api::autoscale::conditions::{LEASES_SERVED, REASON_WINDOW_TOO_SHORT};
 use serde::Serialize;
 
 use super::causes::{self, Link};
@@ -332,8 +332,8 @@ fn scaler_problems(scaler: &AutoScaler, pools: &[PoolRow]) -> Vec<Problem> {
     });
     let mut problems = Vec::new();
     for condition in scaler.status.iter().flat_map(|status| &status.conditions) {
-        // This condition is only advice, which may stay for good.
-        if condition.type_ == METRICS_CHECKED {
+        // This is only advice about a window that the user has chosen, and may stay for good.
+        if condition.reason == REASON_WINDOW_TOO_SHORT {
             continue;
         }
         // The pool's own card already says why its crawlers wait.

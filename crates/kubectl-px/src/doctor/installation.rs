@@ -1,6 +1,7 @@
 //! `kubectl px doctor` without a name: checks the APIService, the store of lease-apiserver, and the
 //! operator's leader and admin endpoint. [`fleet_survey`] adds the proxies and pools.
 
+mod autoscalers;
 mod fleet_survey;
 
 use crawl_api::names;

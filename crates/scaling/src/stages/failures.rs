@@ -1,7 +1,8 @@
 //! The stages that combine the recommendations of all metrics, and keep the replicas from shrinking
-//! while a metric has no complete value.
+//! while a metric has no complete value, or is not checked.
 
 use crate::decision::{MetricDecision, Reason, StageResult};
+use crate::policy::Policy;
 
 /// Takes the largest recommendation. Without any, the replicas stay.
 pub fn choose_largest(metrics: &[MetricDecision], current: u32) -> StageResult {
@@ -34,6 +35,17 @@ pub fn limit_to_valid_metrics(
         Reason::MetricsPartiallyUnavailable
     };
     StageResult::changed(recommended.max(current), reason)
+}
+
+/// Prevents a decrease if a metric is unchecked, because its low value may come from missing data.
+/// Replicas above `maxReplicas` still go: somebody has asked for that, and no recovery is to come.
+pub fn keep_while_unchecked(replicas: u32, policy: &Policy, current: u32) -> StageResult {
+    let kept = current.min(policy.max_replicas);
+    if policy.has_unchecked_metric && replicas < kept {
+        StageResult::changed(kept, Reason::MetricsUnchecked)
+    } else {
+        StageResult::unchanged(replicas)
+    }
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub use self::bounds::{
     raise_to_floor,
 };
 pub use self::decrease::{limit_decrease_interval, stabilize_decrease};
-pub use self::failures::{choose_largest, limit_to_valid_metrics};
+pub use self::failures::{choose_largest, keep_while_unchecked, limit_to_valid_metrics};
 pub(crate) use self::forecast::with_forecasts;
 pub use self::forecast::{raise_to_forecast, recommend_ahead};
 pub(crate) use self::recommend::needed;
@@ -47,6 +47,7 @@ pub(crate) mod tests {
             on_failure: None,
             floor: None,
             converge: false,
+            has_unchecked_metric: false,
             paused_direction: None,
             wake_from_zero: false,
         }

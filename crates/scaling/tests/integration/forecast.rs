@@ -174,6 +174,7 @@ proptest! {
             on_failure: None,
             floor: None,
             converge: false,
+            has_unchecked_metric: false,
             paused_direction: None,
             wake_from_zero: false,
         };

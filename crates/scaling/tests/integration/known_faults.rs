@@ -29,6 +29,7 @@ fn policy() -> Policy {
         on_failure: None,
         floor: None,
         converge: false,
+        has_unchecked_metric: false,
         paused_direction: None,
         wake_from_zero: false,
     }
@@ -103,6 +104,40 @@ impl Workload {
 fn nothing_shrinks_while_one_of_two_metrics_is_missing() {
     let mut target = Workload::new(10);
     assert_eq!(target.run(3600, [TIMEOUT, load(200.0)]), 10);
+}
+
+#[test]
+fn an_unchecked_metric_adds_replicas_and_removes_none_even_after_a_floor() {
+    let mut target = Workload::new(4);
+    target.policy.min_replicas = 0;
+    target.policy.has_unchecked_metric = true;
+    assert_eq!(target.run(60, [load(900.0), load(0.0)]), 9);
+    target.policy.floor = Some(12);
+    assert_eq!(target.run(60, [load(900.0), load(0.0)]), 12);
+    target.policy.floor = None;
+    assert_eq!(target.run(3600, [load(0.0), load(0.0)]), 12);
+    let decision = target.evaluate([load(0.0), load(0.0)]);
+    assert_eq!(decision.reasons().last(), Some(Reason::MetricsUnchecked));
+    assert!(!decision.degraded);
+}
+
+#[test]
+fn a_lower_maximum_applies_at_once_although_a_metric_is_unchecked() {
+    let mut target = Workload::new(12);
+    target.policy.has_unchecked_metric = true;
+    target.policy.max_replicas = 7;
+    assert_eq!(target.evaluate([load(0.0), load(0.0)]).desired, 7);
+    assert_eq!(target.run(3600, [load(0.0), load(0.0)]), 7);
+}
+
+#[test]
+fn values_from_before_the_checks_do_not_count_as_an_observed_window() {
+    let mut target = Workload::new(10);
+    target.policy.has_unchecked_metric = true;
+    assert_eq!(target.run(3600, [load(0.0), load(0.0)]), 10);
+    target.policy.has_unchecked_metric = false;
+    assert_eq!(target.run(300, [load(0.0), load(0.0)]), 10);
+    assert_eq!(target.run(15, [load(0.0), load(0.0)]), 9);
 }
 
 /// <https://github.com/kubernetes/kubernetes/issues/61007>

@@ -70,6 +70,7 @@ fn policy() -> impl Strategy<Value = Policy> {
             on_failure: None,
             floor: None,
             converge: false,
+            has_unchecked_metric: false,
             paused_direction: None,
             wake_from_zero: false,
         }

@@ -318,8 +318,8 @@ impl<'a> Source<'a> {
             CoverageQuery::Pods(query) => ("replicaCoverage", json!({"query": query})),
             CoverageQuery::Targets(query) => {
                 notes.push(
-                    "a metric that is pushed or comes from a recording rule has no series up, and needs a coverage query of \
-                     your own"
+                    "a metric that is pushed or comes from a recording rule has no series up, and then removes no replicas: \
+                     write a coverage query of your own, or replace coverage with unchecked: true"
                         .to_owned(),
                 );
                 let is_service =

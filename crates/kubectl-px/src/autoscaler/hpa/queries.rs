@@ -8,8 +8,9 @@
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// The range of `rate()`. It is long enough for two samples at the default scrape interval.
-pub(super) const RATE_SECONDS: u32 = 120;
+/// The range of `rate()`: four of Prometheus' default scrape intervals. With two, the range would
+/// hold only one sample while the newest is on its way, as behind remote write.
+pub(super) const RATE_SECONDS: u32 = 240;
 
 /// How old a sample may be. Prometheus scrapes every 60 s by default, and VictoriaMetrics answers 30 s late.
 pub(super) const MAX_AGE_SECONDS: u32 = 120;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::convert;
+use super::queries::MAX_AGE_SECONDS;
 use super::tests::hpa;
 
 const POD_A: &str = r#"namespace="prod", job="pods", instance="a", pod="shop-7d9c6b5f48-x2k9z""#;
@@ -26,10 +27,10 @@ struct ImportedQueries {
     age: String,
 }
 
-/// What a query should return if it runs at a certain minute.
+/// What a query should return if it runs at a certain time.
 struct Expectation<'a> {
     query: &'a str,
-    minute: u32,
+    second: u32,
     /// `None` stands for an empty result.
     result: Option<f64>,
 }
@@ -37,7 +38,7 @@ struct Expectation<'a> {
 fn at_minute(minute: u32, query: &str, result: Option<f64>) -> Expectation<'_> {
     Expectation {
         query,
-        minute,
+        second: minute * 60,
         result,
     }
 }
@@ -51,7 +52,11 @@ fn import(kind: &str, name: &str, source: &str, metric: &Value) -> ImportedQueri
         "metrics": [{"type": source, source.to_lowercase(): {"metric": metric, "target": target}}],
     });
     let imported = convert(&hpa(&fields), Duration::ZERO).unwrap();
-    let spec = &imported.metrics[0].profile["spec"];
+    read_queries(&imported.metrics[0].profile["spec"], name)
+}
+
+/// The queries in the spec of a MetricProfile, for the workload `name` in the namespace `prod`.
+fn read_queries(spec: &Value, name: &str) -> ImportedQueries {
     let fill = |query: &Value| {
         query
             .as_str()
@@ -91,7 +96,7 @@ fn check(series: &[(String, &str)], expectations: &[Expectation<'_>]) {
             Some(value) => json!([{"labels": "{}", "value": value}]),
             None => json!([]),
         };
-        let time = format!("{}m", expected.minute);
+        let time = format!("{}s", expected.second);
         cases.push(json!({"expr": expected.query, "eval_time": time, "exp_samples": samples}));
     }
     let test = json!({"tests": [{
@@ -217,7 +222,7 @@ fn coverage_falls_as_long_as_a_scrape_fails() {
 #[ignore = "group: prometheus; needs: prometheus"]
 fn a_pod_without_new_samples_is_not_counted_and_does_not_make_the_others_stale() {
     // After minute 20 nothing arrives from pod B, not even a mark that its series have ended. Each
-    // pod has a load of 1. By minute 23, the rate of B's counter is gone, whereas the last sample
+    // pod has a load of 1. By minute 24, the rate of B's counter is gone, whereas the last sample
     // of its gauge still counts, so `load` is 1 or 2.
     for (metric, until_minute_30, until_minute_20, load) in [
         ("sent_total", "0+60x30", "0+60x20", 1.0),
@@ -232,9 +237,9 @@ fn a_pod_without_new_samples_is_not_counted_and_does_not_make_the_others_stale()
         let results = [
             at_minute(20, &queries.value, Some(2.0)),
             at_minute(20, &queries.coverage, Some(2.0)),
-            at_minute(23, &queries.value, Some(load)),
-            at_minute(23, &queries.coverage, Some(1.0)),
-            at_minute(23, &queries.age, Some(0.0)),
+            at_minute(24, &queries.value, Some(load)),
+            at_minute(24, &queries.coverage, Some(1.0)),
+            at_minute(24, &queries.age, Some(0.0)),
         ];
         check(&series, &results);
     }
@@ -259,14 +264,57 @@ fn the_rate_of_an_exporter_that_is_too_low_is_stale_or_not_covered() {
     let results = [
         at_minute(9, &queries.value, Some(2.0)),
         at_minute(9, &queries.coverage, Some(1.0)),
-        // The coverage is low while the failed scrape is in the two minutes of `rate()`.
+        // The coverage is low while the failed scrape is in the four minutes of `rate()`.
         at_minute(10, &queries.coverage, Some(0.5)),
-        at_minute(11, &queries.coverage, Some(0.5)),
-        at_minute(13, &queries.coverage, Some(1.0)),
-        at_minute(13, &queries.value, Some(2.0)),
-        // When B's rate is gone, its last sample is two minutes old.
-        at_minute(22, &queries.value, Some(1.0)),
-        at_minute(22, &queries.age, Some(120.0)),
+        at_minute(13, &queries.coverage, Some(0.5)),
+        at_minute(15, &queries.coverage, Some(1.0)),
+        at_minute(15, &queries.value, Some(2.0)),
+        // When B's rate is gone, its last sample is four minutes old.
+        at_minute(24, &queries.value, Some(1.0)),
+        at_minute(24, &queries.age, Some(240.0)),
     ];
     check(&series, &results);
+}
+
+/// Behind remote write, a sample arrives some seconds after its scrape. Here that of minute 21 is
+/// still on its way, for up to 55 s. The profile of `config/samples` has to bear that too.
+#[test]
+#[ignore = "group: prometheus; needs: prometheus"]
+fn a_late_sample_leaves_the_rate_usable_fresh_and_covered() {
+    let series = [
+        (
+            format!(r#"http_requests_total{{{POD_A}, app="shop"}}"#),
+            "0+60x20",
+        ),
+        (format!("up{{{POD_A}}}"), "1x20"),
+    ];
+    let metric = json!({"name": "http_requests_total"});
+    let sample = include_str!("../../../../../config/samples/autoscaler.yaml");
+    let sample: Vec<Value> = serde_saphyr::from_multiple(sample).unwrap();
+    let sample = &sample[0]["spec"];
+    let sample_age = sample["freshness"]["maxAgeSeconds"].as_u64().unwrap();
+    let imported_age = u64::from(MAX_AGE_SECONDS);
+    for (queries, max_age) in [
+        (import("Deployment", "shop", "Pods", &metric), imported_age),
+        (
+            import("Deployment", "shop", "External", &metric),
+            imported_age,
+        ),
+        (read_queries(sample, "shop"), sample_age),
+    ] {
+        // The true rate is 1. Prometheus extrapolates only half an interval beyond a late sample.
+        let is_usable = format!("({}) > bool 0.6", queries.value);
+        let is_fresh = format!("({}) <= bool {max_age}", queries.age);
+        let mut results = Vec::new();
+        for late in [1, 5, 12, 30, 55] {
+            for query in [&is_usable, &is_fresh, &queries.coverage] {
+                results.push(Expectation {
+                    query,
+                    second: 21 * 60 + late,
+                    result: Some(1.0),
+                });
+            }
+        }
+        check(&series, &results);
+    }
 }

@@ -306,12 +306,12 @@ fn whatever_differs_from_the_hpa_has_a_note() {
     let spec = &imported.auto_scaler["spec"];
     assert_eq!(spec["metrics"][0]["targetPerReplica"], 104_857_600);
     assert_eq!(spec["metrics"][1]["targetPerReplica"], "1.23e10");
-    assert_eq!(spec["behavior"]["scaleDownStabilizationSeconds"], 120);
+    assert_eq!(spec["behavior"]["scaleDownStabilizationSeconds"], 240);
     let notes = imported.notes.join("\n");
     for note in [
         "minReplicas is 1 instead of 0",
         "1.23e10 instead of 12345678901",
-        "120 s instead of 0 s",
+        "240 s instead of 0 s",
         "sent_total is a counter",
         "scaleDownMaxStep (HPA: 100%)",
         "not copied: team",

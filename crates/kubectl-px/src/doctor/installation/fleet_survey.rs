@@ -1,6 +1,9 @@
-//! The part of `kubectl px doctor` without a name that lists all proxies, pools and sites, and runs
-//! the checks for them. It checks as much as the user may read, and notes what it has left out.
+//! The part of `kubectl px doctor` without a name that lists all proxies, pools, sites and
+//! AutoScalers, and runs the checks for them.
+//!
+//! It checks as much as the user may read, and notes what it has left out.
 
+use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
@@ -9,7 +12,8 @@ use kube::Api;
 use kube::api::ListParams;
 use runtime_kit::decode::RawObject;
 
-use super::{not_allowed, unreadable_object};
+use super::autoscalers::check_profiles;
+use super::{not_allowed, not_readable, unreadable_object};
 use crate::doctor::fleet::check_fleet;
 use crate::doctor::{dry_run, leasing};
 use crate::error::Error;
@@ -38,7 +42,7 @@ pub(super) async fn examine_fleet(
     // finding "store" already reports a server that fails.
     let endpoints = lister.list::<ProxyEndpoint>().await.ok();
     let sites = lister.list::<ProxySite>().await.unwrap_or_default();
-    let mut findings = lister.findings;
+    let mut findings = std::mem::take(&mut lister.findings);
     if lister.is_narrowed {
         let message = format!("you may read namespace {} only", session.namespace);
         findings.insert(0, Finding::new(Level::Note, "scope", message));
@@ -72,6 +76,13 @@ pub(super) async fn examine_fleet(
         findings.push(Finding::new(Level::Note, leasing::SUBJECT, message));
     }
     findings.extend(sites.iter().filter_map(escaped_ceiling));
+
+    match Box::pin(lister.read::<AutoScaler>()).await {
+        Ok(scalers) => findings.extend(check_profiles(&scalers.readable)),
+        // An installation need not have AutoScalers, and most users of a fleet may not read them.
+        Err(error) if error.is_forbidden() || error.is_resource_missing() => {},
+        Err(error) => findings.push(not_readable("autoscalers", &error)),
+    }
     Ok(findings)
 }
 

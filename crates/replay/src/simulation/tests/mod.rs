@@ -21,6 +21,7 @@ pub(super) fn policy() -> Policy {
         on_failure: None,
         floor: None,
         converge: false,
+        has_unchecked_metric: false,
         paused_direction: None,
         wake_from_zero: false,
     }
