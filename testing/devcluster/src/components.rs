@@ -41,6 +41,7 @@ const CONTROLLERS: &[&str] = &[
     "serviceaccount-token-controller",
     "statefulset-controller",
     "ttl-after-finished-controller",
+    "validatingadmissionpolicy-status-controller",
 ];
 
 /// First address of the service range. `kubernetes.default` would have it.

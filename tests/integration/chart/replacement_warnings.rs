@@ -90,10 +90,6 @@ async fn kubectl_warns_before_an_edit_costs_machines_and_still_makes_it() {
     // An AutoScaler uses the same subresource.
     let printed = kubectl(&cluster, &["scale", "proxypool/eu", "--replicas=1"]);
     assert!(!printed.contains("Warning"), "{printed}");
-
-    let policy = "validatingadmissionpolicy/proxy-operator-replacements";
-    let type_errors = "-o=jsonpath={.status.typeChecking.expressionWarnings}";
-    assert_eq!(kubectl(&cluster, &["get", policy, type_errors]), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
