@@ -98,12 +98,10 @@ remove_leases_and_cooldowns() {
 }
 
 prepare_namespace() {
-    local server
     step "Create the namespace crawlers with the pool eu, and let one ServiceAccount lease there"
     ensure namespace crawlers
-    for server in proxy-operator lease-apiserver; do
-        ensure rolebinding "$server-secrets" --clusterrole "$server-secrets" --serviceaccount "proxy-operator:$server"
-    done
+    ensure rolebinding proxy-operator-machines --clusterrole proxy-operator-machines \
+        --serviceaccount proxy-operator:proxy-operator --serviceaccount proxy-operator:lease-apiserver
     ensure serviceaccount tour
     ensure rolebinding tour --clusterrole crawl-leaser --serviceaccount crawlers:tour
     # The instances of an earlier run have ended with its mock cloud. Their leases are useless now, and a pool that has

@@ -5,6 +5,10 @@ apiVersion: v1
 kind: Namespace
 metadata:
   name: proxy-operator
+  # It holds the store, the cloud credentials and the record of abandoned machines.
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     pod-security.kubernetes.io/enforce: restricted
 ---
@@ -3402,6 +3406,11 @@ kind: PersistentVolumeClaim
 metadata:
   name: lease-apiserver
   namespace: proxy-operator
+  # The store outlives the installation, and the next one uses it again.
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     app.kubernetes.io/name: lease-apiserver
     app.kubernetes.io/part-of: proxy-operator
@@ -3651,6 +3660,10 @@ rules:
 - apiGroups: [crawl.example.com]
   resources: [proxies]
   verbs: [get, list, watch, create, delete, patch]
+# A pool also gets its members in a namespace that is not opened. Only the admission policy proxy-operator-machines asks for this.
+- apiGroups: [crawl.example.com]
+  resources: [providers]
+  verbs: [use]
 - apiGroups: [crawl.example.com]
   resources: [proxypools]
   verbs: [get, list, watch]
@@ -3710,6 +3723,23 @@ rules:
   resources: [secrets]
   verbs: [get, list, watch, create, patch]
 ---
+# Opens a namespace, so that whoever may create proxies and pools there can start machines, and lets the servers use its Secrets:
+#   kubectl create rolebinding proxy-operator-machines -n NAMESPACE --clusterrole=proxy-operator-machines \
+#     --serviceaccount=proxy-operator:proxy-operator --serviceaccount=proxy-operator:lease-apiserver
+# The admission policy proxy-operator-machines asks whether the operator has the verb `offer` in the namespace. The role `admin`
+# lacks that verb, so it can neither bind this role nor write one like it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: proxy-operator-machines
+rules:
+- apiGroups: [crawl.example.com]
+  resources: [providers]
+  verbs: [offer]
+- apiGroups: [""]
+  resources: [secrets]
+  verbs: [get, list, watch, create, patch]
+---
 # Everybody with the role `view` has these permissions.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -3722,8 +3752,8 @@ rules:
   resources: [proxies, proxypools]
   verbs: [get, list, watch]
 ---
-# Everybody with the role `edit` or `admin` has these permissions. Whoever creates a Proxy starts a machine, and decides
-# what runs on it.
+# Everybody with the role `edit` or `admin` has these permissions. They start machines only in a namespace that is opened
+# with the role proxy-operator-machines.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -4279,6 +4309,46 @@ spec:
       type: Queue
       queuing: {queues: 1, handSize: 1, queueLengthLimit: 2000}
 ---
+# Refuses new proxies and pools with machines, unless an administrator has opened their namespace by binding the ClusterRole
+# proxy-operator-machines to the operator there. Those that exist can be changed, scaled and deleted.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: proxy-operator-machines
+  labels:
+    app.kubernetes.io/name: opened-namespaces
+    app.kubernetes.io/part-of: proxy-operator
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [crawl.example.com], apiVersions: [v1alpha1], operations: [CREATE, UPDATE], resources: [proxies, proxypools]}
+  variables:
+  # The namespace of the servers. A kustomization that moves them replaces it, see docs/fleet/gitops.md.
+  - name: home
+    expression: '"proxy-operator"'
+  - name: isPool
+    expression: request.resource.resource == "proxypools"
+  - name: isManaged
+    expression: '(variables.isPool ? dyn(object.spec).template.spec : dyn(object.spec)).?mode.orValue("") != "External"'
+  - name: wasManaged
+    expression: >-
+      oldObject != null &&
+      (variables.isPool ? dyn(oldObject.spec).template.spec : dyn(oldObject.spec)).?mode.orValue("") != "External"
+  validations:
+  # The cluster's administrators have the verb `use`, and so has the operator, which creates the members of pools.
+  - expression: >-
+      !variables.isManaged || variables.wasManaged ||
+      authorizer.group("crawl.example.com").resource("providers").namespace(request.namespace).check("use").allowed() ||
+      authorizer.serviceAccount(variables.home, "proxy-operator")
+      .group("crawl.example.com").resource("providers").namespace(request.namespace).check("offer").allowed()
+    reason: Forbidden
+    messageExpression: >-
+      (variables.isPool ? "spec.template.spec.mode" : "spec.mode") + ": Managed, which is the default, starts machines, but namespace " +
+      request.namespace + " is not opened for that. Ask an administrator of the cluster to add it to the Helm value secretNamespaces," +
+      " or to run: kubectl create rolebinding proxy-operator-machines -n " + request.namespace + " --clusterrole=proxy-operator-machines" +
+      " --serviceaccount=" + variables.home + ":proxy-operator --serviceaccount=" + variables.home + ":lease-apiserver"
+---
 # A HorizontalPodAutoscaler for a workload that an AutoScaler scales is refused.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -4414,6 +4484,18 @@ spec:
     message: >-
       spec.containers[].ports: the sidecar needs the ports 3128 and 3129; use others, or remove the label
       crawl.example.com/connect and add the sidecar with other ports, see docs/crawlers/sidecar.md of proxy-operator
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: proxy-operator-machines
+  labels:
+    app.kubernetes.io/name: opened-namespaces
+    app.kubernetes.io/part-of: proxy-operator
+spec:
+  policyName: proxy-operator-machines
+  validationActions: [Deny]
+
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

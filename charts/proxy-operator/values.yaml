@@ -38,8 +38,8 @@ providerCredentialsSecret: ""
 # They must exist. Default: all.
 namespaces: []
 
-# Namespaces whose proxies use Secrets, such as passwords. The operator and lease-apiserver may read all Secrets there, and
-# the operator may also create and change them. The namespaces must exist.
+# The opened namespaces, which must exist. Whoever may create proxies there can start machines in your cloud accounts. The
+# operator and lease-apiserver may read all Secrets there, such as passwords, and the operator may also create and change them.
 secretNamespaces: []
 
 operator:
@@ -92,7 +92,7 @@ leaseApiserver:
     # With enforce or grantParams, lease-apiserver may read these resources in all namespaces, as the parameters of policies.
     params:
     - {apiGroups: [""], resources: [configmaps]}
-  # Leases are stored on this volume, unless etcd.servers is set.
+  # Leases are stored on this volume, unless etcd.servers is set. Helm never deletes it.
   volume:
     # GKE's Hyperdisk needs at least 4Gi. Only some StorageClasses can enlarge an existing volume, so a larger default
     # would fail upgrades.

@@ -12,8 +12,8 @@ rules:
   resources: [proxies, proxypools]
   verbs: [get, list, watch]
 ---
-# Everybody with the role `edit` or `admin` has these permissions. Whoever creates a Proxy starts a machine, and decides
-# what runs on it.
+# Everybody with the role `edit` or `admin` has these permissions. They start machines only in a namespace that is opened
+# with the role proxy-operator-machines.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

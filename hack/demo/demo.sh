@@ -83,7 +83,7 @@ start_system() {
 create_accounts() {
     kubectl create namespace crawlers
     kubectl config set-context --current --namespace=crawlers
-    allow_passwords crawlers
+    open_namespace crawlers
     kubectl create serviceaccount crawler
     kubectl create serviceaccount intern
     kubectl create rolebinding crawler-leases --clusterrole=crawl-leaser --serviceaccount=crawlers:crawler

@@ -58,7 +58,7 @@ print_objects() {
 
 start_built_control_plane
 kubectl create namespace fleet
-allow_passwords fleet
+open_namespace fleet
 start_mock_cloud
 start_gce
 start_operator --no-leader-elect --controllers proxies --allow-proxy-cidrs 127.0.0.0/8 "${mock_cloud_flags[@]}"

@@ -19,6 +19,10 @@ apiVersion: v1
 kind: Namespace
 metadata:
   name: proxy-operator
+  # It holds the store, the cloud credentials and the record of abandoned machines.
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     pod-security.kubernetes.io/enforce: restricted
 EOF

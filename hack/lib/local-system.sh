@@ -200,6 +200,7 @@ start_built_control_plane() {
     run kubectl apply -f config/crd -f config/rbac
     run kubectl apply -f manifests/install.yaml -l app.kubernetes.io/name=lease-flow-control
     run kubectl apply -f manifests/install.yaml -l app.kubernetes.io/name=replacement-warnings
+    run kubectl apply -f manifests/install.yaml -l app.kubernetes.io/name=opened-namespaces
 }
 
 # Starts mock-cloud, with the arguments as further flags, and the echo target, which answers the operator's probes.
@@ -244,11 +245,8 @@ start_lease_apiserver() {
     wait_until 120 "the discovery of the lease API" kubectl get proxyleases.$group
 }
 
-# Lets both servers read the passwords of the proxies in a namespace: allow_passwords NAMESPACE
-allow_passwords() {
-    local server
-    for server in proxy-operator lease-apiserver; do
-        run kubectl create rolebinding "$server-secrets" -n "$1" --clusterrole="$server-secrets" \
-            --serviceaccount="proxy-operator:$server"
-    done
+# Lets the users of a namespace start machines, and both servers use its Secrets: open_namespace NAMESPACE
+open_namespace() {
+    run kubectl create rolebinding proxy-operator-machines -n "$1" --clusterrole=proxy-operator-machines \
+        --serviceaccount=proxy-operator:proxy-operator --serviceaccount=proxy-operator:lease-apiserver
 }

@@ -33,7 +33,7 @@ start_lease_apiserver
 kubectl create namespace crawlers
 kubectl create serviceaccount crawler -n crawlers
 kubectl create rolebinding leases -n crawlers --clusterrole=crawl-leaser --serviceaccount=crawlers:crawler
-allow_passwords crawlers
+open_namespace crawlers
 kubeconfig_with_token "$dir/crawler.kubeconfig" "$(kubectl create token crawler -n crawlers --duration=24h)" crawlers
 
 # Pause devcluster's supervisor. Tests restart kube-apiserver, and if it noticed that, it would stop the whole control plane.

@@ -72,6 +72,8 @@ def test_the_kustomization_of_the_manual_moves_the_servers_and_sets_their_image(
     version = yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
     images = cluster.run(f"kubectl get deployments -n {namespace} -o jsonpath={{..image}}").split()
     assert images == [f"registry.example.com/proxy-operator:{version}"] * 2
+    variables = cluster.get("validatingadmissionpolicy proxy-operator-machines")["spec"]["variables"]
+    assert {"name": "home", "expression": f'"{namespace}"'} in variables
     with cluster.lease_apiserver(namespace), cluster.operator(namespace):
         wait_for("a leader", lambda: cluster.run(f"kubectl get leases -n {namespace} -o jsonpath={{..holderIdentity}}"))
 

@@ -9,6 +9,10 @@ rules:
 - apiGroups: [crawl.example.com]
   resources: [proxies]
   verbs: [get, list, watch, create, delete, patch]
+# A pool also gets its members in a namespace that is not opened. Only the admission policy proxy-operator-machines asks for this.
+- apiGroups: [crawl.example.com]
+  resources: [providers]
+  verbs: [use]
 - apiGroups: [crawl.example.com]
   resources: [proxypools]
   verbs: [get, list, watch]
@@ -119,6 +123,23 @@ kind: ClusterRole
 metadata:
   name: proxy-operator-secrets
 rules:
+- apiGroups: [""]
+  resources: [secrets]
+  verbs: [get, list, watch, create, patch]
+---
+# Opens a namespace, so that whoever may create proxies and pools there can start machines, and lets the servers use its Secrets:
+#   kubectl create rolebinding proxy-operator-machines -n NAMESPACE --clusterrole=proxy-operator-machines \
+#     --serviceaccount=proxy-operator:proxy-operator --serviceaccount=proxy-operator:lease-apiserver
+# The admission policy proxy-operator-machines asks whether the operator has the verb `offer` in the namespace. The role `admin`
+# lacks that verb, so it can neither bind this role nor write one like it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: proxy-operator-machines
+rules:
+- apiGroups: [crawl.example.com]
+  resources: [providers]
+  verbs: [offer]
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, list, watch, create, patch]

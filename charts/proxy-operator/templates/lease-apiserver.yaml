@@ -27,11 +27,16 @@ spec:
   {{- if not $etcd.servers }}
   # Only one process can use the volume.
   strategy: {type: Recreate}
-  {{- else if .Values.leaseApiserver.hostNetwork }}
-  # A new pod may need the ports of an old one.
+  {{- else }}
   strategy:
     type: RollingUpdate
+    {{- if .Values.leaseApiserver.hostNetwork }}
+    # A new pod may need the ports of an old one.
     rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
+    {{- else }}
+    # These are the defaults. On the way back to the volume they must go, and Helm removes only what it has set.
+    rollingUpdate: {maxSurge: 25%, maxUnavailable: 25%}
+    {{- end }}
   {{- end }}
   selector:
     matchLabels:
@@ -129,13 +134,25 @@ spec:
       {{- with .Values.leaseApiserver.extraVolumes }}
       {{- toYaml . | nindent 6 }}
       {{- end }}
-{{- if not $etcd.servers }}
+{{- /* An upgrade that switches to etcd would delete a claim that lacks Helm's annotation, so the claim stays until it has it. */}}
+{{- $isUnprotected := false }}
+{{- if and $etcd.servers .Release.IsUpgrade }}
+{{- $annotations := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "lease-apiserver" | dig "metadata" "annotations" dict }}
+{{- $isOurs := eq (get $annotations "meta.helm.sh/release-name") .Release.Name }}
+{{- $isUnprotected = and $isOurs (not (hasKey $annotations "helm.sh/resource-policy")) }}
+{{- end }}
+{{- if or (not $etcd.servers) $isUnprotected }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: lease-apiserver
   namespace: {{ .Release.Namespace }}
+  # The store outlives the installation, and the next one uses it again.
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
 spec:
@@ -208,6 +225,8 @@ kind: Issuer
 metadata:
   name: lease-apiserver-ca
   namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
 spec:
   selfSigned: {}
 ---
@@ -216,6 +235,8 @@ kind: Certificate
 metadata:
   name: lease-apiserver-ca
   namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
 spec:
   secretName: lease-apiserver-ca
   commonName: lease-apiserver-ca
@@ -228,6 +249,8 @@ kind: Issuer
 metadata:
   name: lease-apiserver
   namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
 spec:
   ca: {secretName: lease-apiserver-ca}
 ---
@@ -236,6 +259,8 @@ kind: Certificate
 metadata:
   name: lease-apiserver
   namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
 spec:
   secretName: lease-apiserver-tls
   dnsNames: [lease-apiserver.{{ .Release.Namespace }}.svc]

@@ -69,6 +69,7 @@ kind: ServiceAccount
 metadata:
   name: crawl-metrics-reader
   namespace: {{ .Release.Namespace }}
+  labels: {app.kubernetes.io/part-of: proxy-operator}
 ---
 apiVersion: v1
 kind: Secret

@@ -85,22 +85,5 @@ roleRef:
 subjects:
 - {kind: ServiceAccount, name: lease-apiserver, namespace: {{ .Release.Namespace }}}
 {{- end }}
-{{- range $secrets := .Values.secretNamespaces }}
-{{- range list "proxy-operator" "lease-apiserver" }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ . }}-secrets
-  namespace: {{ $secrets }}
-  labels: {app.kubernetes.io/part-of: proxy-operator}
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: {{ . }}-secrets
-subjects:
-- {kind: ServiceAccount, name: {{ . }}, namespace: {{ $.Release.Namespace }}}
-{{- end }}
-{{- end }}
 {{- end }}
 {{- end }}

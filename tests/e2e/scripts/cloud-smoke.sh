@@ -127,7 +127,7 @@ printf 'providers:\n- name: smoke\n  type: %s\n  %s: %s\n' "$cloud" "$cloud" "$c
 read -r -a flags <<<"${OPERATOR_FLAGS:-}"
 start_operator --providers-config "$dir/providers.yaml" "${flags[@]}"
 start_lease_apiserver
-allow_passwords default
+open_namespace default
 
 step "Wait for the operator's check of the account"
 check_result() { grep -E 'the account (accepts the credentials|cannot be used)' "$dir/logs/proxy-operator.log"; }

@@ -69,7 +69,7 @@ step "A pool to lease from"
 start_mock_cloud
 start_operator "${mock_cloud_flags[@]}"
 start_lease_apiserver
-allow_passwords default
+open_namespace default
 run kubectl apply -f config/samples/proxypool.yaml
 run kubectl wait --for=condition=Ready --timeout=2m proxypool eu
 

@@ -84,7 +84,7 @@ use_the_forwarder() {
 
 walk_through() {
     step "The proxies of this namespace may have passwords"
-    allow_passwords crawlers
+    open_namespace crawlers
 
     step "A pool of three proxies becomes Ready"
     run kubectl apply -n crawlers -f config/samples/proxypool.yaml

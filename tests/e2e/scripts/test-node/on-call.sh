@@ -42,3 +42,11 @@ run kubectl create secret generic etcd-client --namespace proxy-operator --from-
 commands docs/operate/store.md "### Move from the embedded store" | sed "s|^ETCD=.*|ETCD=$etcd_url|" | paste_in
 run kubectl rollout status --namespace proxy-operator --timeout=5m deployment lease-apiserver
 expect_same_lease
+
+step "docs/operate/store.md moves the store back, and replaces what the volume has kept"
+create_lease in-etcd >/dev/null
+commands docs/operate/store.md "### Move back to the embedded store" | sed "s|^ETCD=.*|ETCD=$etcd_url|" | paste_in
+commands docs/operate/store.md "### Restore" | paste_in
+run kubectl rollout status --namespace proxy-operator --timeout=5m deployment lease-apiserver
+expect_same_lease
+run kubectl delete proxylease in-etcd
