@@ -2,8 +2,7 @@
 //! from which `kubectl px doctor` learns which of them match and whether they work.
 //!
 //! The server first has to list the policies and webhooks from kube-apiserver. Until that succeeds, `unlisted` in its
-//! report says why it has not. In [`Mode::Enforce`] it refuses writes until then, and checks each write afterwards. In
-//! [`Mode::Report`] it only names the policies and webhooks that match, and admits every write.
+//! report says why it has not, and writes are refused.
 
 use std::sync::Arc;
 
@@ -27,6 +26,11 @@ use serde_json::{Value, json};
 
 use crate::objects::lease::status;
 
+/// How an administrator lets the server read the parameters of policies.
+pub const PARAMS_REMEDY: &str = "an administrator has to set leaseApiserver.admission.grantParams in the chart, and list the \
+    resource in leaseApiserver.admission.params. Without Helm, give the ServiceAccount lease-apiserver a role with get and list \
+    on it, see docs/leases/admission.md";
+
 /// Adds admission and its resource to a server.
 pub fn serve(
     admission: &Arc<ValidatingAdmission>,
@@ -46,10 +50,6 @@ pub fn serve(
 /// Adds the checks of `/readyz` for admission. A server that may not list the policies refuses writes, but only gets a
 /// warning and stays ready, because an unavailable APIService would stop the deletion of all namespaces.
 pub fn add_checks(health: &Health, admission: &Arc<ValidatingAdmission>) {
-    if admission.mode() == Mode::Report {
-        // This mode admits every write, so the server works without the policies.
-        return;
-    }
     let starting = Arc::clone(admission);
     let listing = Arc::clone(admission);
     health.ready_check("admission policies", move || {
@@ -95,13 +95,16 @@ async fn diagnose(admission: Arc<ValidatingAdmission>, now: Timestamp) -> LeaseA
     let resource = ProxyLease::plural(&());
     let sample = sample_lease(now);
     let diagnoses = admission.diagnose(&resource, &sample).await;
-    let enforced = admission.mode() == Mode::Enforce;
+    let spec = LeaseAdmissionSpec {
+        enforced: admission.mode() == Mode::AllRules,
+        enforces_named_rules: true,
+    };
     LeaseAdmission {
         status: Some(LeaseAdmissionStatus {
             problem: admission.report().unlisted,
             checks: diagnoses.into_iter().map(describe).collect(),
         }),
-        ..LeaseAdmission::new(NAME, LeaseAdmissionSpec { enforced })
+        ..LeaseAdmission::new(NAME, spec)
     }
 }
 
@@ -133,6 +136,7 @@ fn describe(Diagnosis { check, impact, .. }: Diagnosis) -> AdmissionCheck {
         kind: check.kind.to_string(),
         name: check.name,
         ignores_failures: check.ignores_failures,
+        enforced: check.is_enforced,
         impact: has_problem.then_some(impact_in_api(impact)),
         problem: check.problem,
     }

@@ -275,13 +275,19 @@ impl Startup {
     /// policies when they take over.
     fn start_admission(&self, client: &Client) -> anyhow::Result<Arc<ValidatingAdmission>> {
         let mode = if self.args.enforce_admission {
-            Mode::Enforce
+            Mode::AllRules
         } else {
-            Mode::Report
+            Mode::NamedRules
         };
         let clock = Arc::clone(&self.clock);
-        let admission =
-            ValidatingAdmission::new(client.clone(), LEASE_GROUP, mode, clock, &self.metrics)?;
+        let admission = ValidatingAdmission::new(
+            client.clone(),
+            LEASE_GROUP,
+            mode,
+            admission::PARAMS_REMEDY,
+            clock,
+            &self.metrics,
+        )?;
         admission::add_checks(&self.health, &admission);
         let running = Arc::clone(&admission);
         crate::controllers::spawn(&self.tasks, "admission", async move { running.run().await });

@@ -90,8 +90,8 @@ pub struct Args {
     #[arg(long, value_name = "NAMESPACE,…", value_delimiter = ',')]
     pub namespaces: Vec<String>,
 
-    /// Check writes by the cluster's ValidatingAdmissionPolicies and validating webhooks. Without it, the log and
-    /// kubectl px doctor only name those that match.
+    /// Also enforce those rules of validating admission policies and webhooks whose API group is `*`. Rules that name
+    /// leases.crawl.example.com are always enforced.
     #[arg(long, value_name = "BOOL", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub enforce_admission: bool,
 

@@ -23,15 +23,19 @@ pub const NAME: &str = "cluster";
     status = "LeaseAdmissionStatus",
     doc = "The admission policies and webhooks of the cluster that match the lease API. lease-apiserver computes it for each request. Its name is cluster.",
     printcolumn(
-        name = "Enforced",
+        name = "Wildcards",
         json_path = ".spec.enforced",
         type_ = "boolean",
-        description = "Whether writes are checked"
+        description = "Whether rules for all API groups are enforced too"
     )
 )]
+#[serde(rename_all = "camelCase")]
 pub struct LeaseAdmissionSpec {
-    /// Whether writes are checked: the flag --enforce-admission.
+    /// Whether validating rules for the API group `*` are enforced: the flag --enforce-admission.
     pub enforced: bool,
+    /// Whether rules that name this API group are always enforced. That is so since 0.9.0.
+    #[serde(default)]
+    pub enforces_named_rules: bool,
 }
 
 /// What lease-apiserver has found.
@@ -44,16 +48,19 @@ pub struct LeaseAdmissionStatus {
     pub checks: Vec<AdmissionCheck>,
 }
 
-/// A ValidatingAdmissionPolicy or a validating webhook.
+/// An admission policy or webhook.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AdmissionCheck {
-    /// `policy` or `webhook`.
+    /// `policy`, `webhook`, `mutating policy` or `mutating webhook`.
     pub kind: String,
     /// The name of a policy. For a webhook, the name of its configuration, a slash, and its own name.
     pub name: String,
     /// Whether its failurePolicy is Ignore.
     pub ignores_failures: bool,
+    /// Whether it checks writes. Without --enforce-admission, only its rules that name this API group do.
+    #[serde(default)]
+    pub enforced: bool,
     /// Why it cannot be evaluated or called, or its last failure within an hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,

@@ -19,7 +19,7 @@ use crawl_api::lease_report::{
     LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts,
 };
 use kube::api::{ApiResource, DynamicObject, PostParams};
-use kube::{Api, Client};
+use kube::{Api, Client, Resource};
 use parking_lot::Mutex;
 use runtime_kit::backoff::BackoffPolicy;
 use runtime_kit::{Clock, SystemClock, chain};
@@ -149,7 +149,9 @@ impl LeaseClient {
         if let Some(name) = &lease.metadata.name {
             Box::pin(self.finish_releases_of(name)).await?;
         }
-        let created = self.retry("post", || self.api.create(params, lease)).await;
+        let created = self
+            .retry("post", || create_lease(&self.api, params, lease))
+            .await;
         Lease::new(created?)
     }
 
@@ -234,6 +236,23 @@ impl LeaseClient {
             self.tell(Notice::SessionMoved { message });
         }
     }
+}
+
+/// Creates a lease in one attempt, like [`Api::create`]. The server may be one release behind, so this asks it only to warn
+/// of fields that it does not know. By default, it would refuse them.
+pub async fn create_lease<K>(api: &Api<K>, params: &PostParams, lease: &K) -> kube::Result<K>
+where
+    K: Resource + Clone + Serialize + DeserializeOwned,
+{
+    let body = serde_json::to_vec(lease).map_err(kube::Error::SerdeError)?;
+    let mut request = kube::core::Request::new(api.resource_url())
+        .create(params, body)
+        .map_err(kube::Error::BuildRequest)?;
+    // kube's `PostParams` cannot set `fieldValidation`.
+    let uri = format!("{}&fieldValidation=Warn", request.uri());
+    *request.uri_mut() =
+        http::Uri::try_from(uri).map_err(|error| kube::Error::HttpError(error.into()))?;
+    api.clone().into_client().request(request).await
 }
 
 pub(crate) fn report_body(spec: LeaseReportSpec) -> LeaseReport {

@@ -54,7 +54,7 @@ pub use crawl_api::lease::{PoolRef, ProxyLeaseSpec, denial};
 pub use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult, RequestCounts};
 
 pub use self::block_name::BlockName;
-pub use self::client::LeaseClient;
+pub use self::client::{LeaseClient, create_lease};
 pub use self::error::{Error, is_connection_refused, is_object_missing};
 pub use self::grant::Grant;
 pub use self::held::{HeldLease, LeaseState};

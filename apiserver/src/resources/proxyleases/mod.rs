@@ -77,6 +77,20 @@ pub struct LeaseStrategy {
     pub max_ttl: Duration,
 }
 
+/// Words that users try for the fields of a lease, mostly because our flags and columns have them.
+const FIELD_SYNONYMS: &[(&str, &str)] = &[
+    ("site", "spec.target"),
+    ("sites", "spec.target"),
+    ("domain", "spec.target"),
+    ("host", "spec.target"),
+    ("url", "spec.target"),
+    ("duration", "spec.ttlSeconds"),
+    ("leaseDurationSeconds", "spec.ttlSeconds"),
+    ("poolName", "spec.poolRef.name"),
+    ("labelSelector", "spec.selector"),
+    ("protocol", "spec.schemes"),
+];
+
 /// `leasereviews`, whose permissions are checked like those of `proxyleases`.
 pub fn reviews(
     strategy: &Arc<LeaseStrategy>,
@@ -90,6 +104,7 @@ pub fn resource(strategy: &Arc<LeaseStrategy>) -> Result<Resource<ProxyLease>, I
         .create(shared())
         .update(shared())
         .delete(shared())
+        .strict_creates(FIELD_SYNONYMS)
         .batches(&["renew", "report"])
         .subresource(Arc::new(renew::Renew(shared())))?
         .subresource(Arc::new(report::Report(shared())))?

@@ -60,7 +60,7 @@ async fn a_pool_with_an_unreadable_template_is_leased_and_a_missing_permission_i
     let policies = format!("{template}/properties/spec/properties/deletionPolicy/enum/-");
     let newer = json!({"op": "add", "path": policies, "value": "Keep"});
     patch("crd/proxypools.crawl.example.com", newer);
-    // The role loses its rule for admission policies.
+    // The role loses mutating admission, which the server can do without.
     let role = cluster.kubectl(&["get", "clusterrole/lease-apiserver-cluster", "-o=json"]);
     let role: Value = serde_json::from_str(&role).unwrap();
     let rule = role["rules"]
@@ -68,8 +68,14 @@ async fn a_pool_with_an_unreadable_template_is_leased_and_a_missing_permission_i
         .unwrap()
         .iter()
         .position(|rule| rule["apiGroups"][0] == "admissionregistration.k8s.io");
-    let removal = json!({"op": "remove", "path": format!("/rules/{}", rule.unwrap())});
-    patch("clusterrole/lease-apiserver-cluster", removal);
+    let validating = [
+        "validatingadmissionpolicies",
+        "validatingadmissionpolicybindings",
+        "validatingwebhookconfigurations",
+    ];
+    let path = format!("/rules/{}/resources", rule.unwrap());
+    let narrowing = json!({"op": "replace", "path": path, "value": validating});
+    patch("clusterrole/lease-apiserver-cluster", narrowing);
     let pool = cluster.file(&json!({
         "apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
         "metadata": {"name": "eu", "namespace": "fleet"},
@@ -90,7 +96,7 @@ async fn a_pool_with_an_unreadable_template_is_leased_and_a_missing_permission_i
     let crawler = cluster.crawler().await;
     cluster.kubectl_as(&crawler, &["create", "-f", lease.to_str().unwrap()]);
 
-    let refused = "validatingadmissionpolicies.admissionregistration.k8s.io is forbidden";
+    let refused = "mutatingwebhookconfigurations.admissionregistration.k8s.io is forbidden";
     let is_logged = || cluster.log().contains(refused).then_some(());
     cluster.until("the warning", is_logged).await;
     let log = cluster.log();

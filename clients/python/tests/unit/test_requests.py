@@ -24,7 +24,7 @@ def test_a_create_whose_answer_is_lost_makes_one_lease(tmp_path: Path) -> None:
         client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
         with lease("eu", target="shop.example.com", client=client) as proxy:
             assert proxy.exit_ip == "203.0.113.7"
-    creates = [body for _, path, body in server.requests if path.endswith("proxyleases")]
+    creates = [body for _, path, body in server.requests if path.endswith("proxyleases?fieldValidation=Warn")]
     assert len(creates) == 3
     assert creates[0] == creates[1] == creates[2]
     assert creates[0]["spec"]["requestID"]
@@ -89,7 +89,7 @@ def test_the_request_id_of_a_denial_is_repeated_until_a_lease_has_it(tmp_path):
         client = Client(config)
         with lease("crawlers/eu", target="ids.test", client=client), lease("eu", target="ids.test", client=client):
             pass
-    ids = [body["spec"]["requestID"] for _, path, body in server.requests if path.endswith("proxyleases")]
+    ids = [body["spec"]["requestID"] for _, path, body in server.requests if path.endswith("proxyleases?fieldValidation=Warn")]
     # The two denied creates and the first granted one share an ID. The next lease needs a new one.
     assert ids[0] == ids[1] == ids[2] != ids[3]
 
@@ -134,7 +134,7 @@ def test_a_lease_whose_create_was_never_answered_is_deleted_when_the_api_returns
         asyncio.run(give_up(Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"})).api()))
     lost_create, *_, search, release = server.requests
     # The client does not know the lease's name, so it finds the name by repeating the create as a dry run.
-    assert search.path.endswith("?dryRun=All")
+    assert search.path.endswith("?fieldValidation=Warn&dryRun=All")
     assert search.body == lost_create.body
     assert release.method == "DELETE"
     assert release.path.endswith("/crawler-x1")

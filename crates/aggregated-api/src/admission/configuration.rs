@@ -1,7 +1,7 @@
-//! Watches the cluster's ValidatingAdmissionPolicies, their bindings, and its validating webhooks.
+//! Watches the cluster's admission policies, their bindings, and its admission webhooks.
 //!
 //! Each object is *prepared* when it arrives: its expressions are compiled, and it is dropped if it cannot match the API
-//! group of this server. What remains of all three kinds is the [`Configuration`].
+//! group of this server. What remains of all kinds is the [`Configuration`].
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -9,6 +9,9 @@ use std::sync::Arc;
 
 use futures::stream::{BoxStream, select_all};
 use futures::{Stream, StreamExt};
+use k8s_openapi::api::admissionregistration::v1::{
+    ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding, ValidatingWebhookConfiguration,
+};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, Resource};
 use runtime_kit::chain;
@@ -16,10 +19,11 @@ use runtime_kit::decode::Decoded;
 use runtime_kit::watch::watch_decoded;
 use serde::de::DeserializeOwned;
 
-use super::matching::{Labels, Matcher};
+use super::matching::{Labels, Mode};
+use super::mutating;
 use super::namespace::name_of;
 use super::policy::{Binding, Policy};
-use super::report::Check;
+use super::report::{Check, CheckKind};
 use super::request::Target;
 use super::webhook::Webhook;
 
@@ -37,16 +41,26 @@ pub(super) struct Configuration {
 }
 
 /// Why the objects of a kind are not known.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unlisted {
+    #[error("the policies and webhooks are not listed yet")]
     Starting,
+    #[error("{0}")]
     Failed(String),
 }
 
 impl Configuration {
-    pub(super) fn checks(&self) -> impl Iterator<Item = &Check> {
-        let policies = self.policies.iter().map(|(policy, _)| &policy.check);
-        policies.chain(self.webhooks.iter().map(|webhook| &webhook.check))
+    /// The policies and then the webhooks, each with whether it is enforced.
+    pub(super) fn checks(&self, mode: Mode) -> impl Iterator<Item = (&Check, bool)> {
+        let policies = self
+            .policies
+            .iter()
+            .map(move |(policy, bindings)| (&policy.check, policy.is_enforced(bindings, mode)));
+        let webhooks = self
+            .webhooks
+            .iter()
+            .map(move |webhook| (&webhook.check, webhook.criteria(mode).is_enforced()));
+        policies.chain(webhooks)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -55,98 +69,145 @@ impl Configuration {
 
     /// Whether a policy or webhook can match a write, as far as that is known without its object. `namespace` has the
     /// labels of the write's namespace, if they are known.
-    pub(super) fn may_match(&self, target: &Target<'_>, namespace: Option<&Labels>) -> bool {
-        let may_match = |matcher: &Matcher| matcher.may_match(target, namespace);
-        let policy_may_match = self.policies.iter().any(|(policy, bindings)| {
-            may_match(&policy.matcher) && bindings.iter().any(|binding| may_match(&binding.matcher))
-        });
-        policy_may_match
-            || self
-                .webhooks
+    pub(super) fn may_match(
+        &self,
+        mode: Mode,
+        target: &Target<'_>,
+        namespace: Option<&Labels>,
+    ) -> bool {
+        let of_policies = self.policies.iter().flat_map(|(policy, bindings)| {
+            bindings
                 .iter()
-                .any(|webhook| may_match(&webhook.matcher))
+                .map(move |binding| policy.criteria(binding, mode))
+        });
+        let of_webhooks = self.webhooks.iter().map(|webhook| webhook.criteria(mode));
+        of_policies
+            .chain(of_webhooks)
+            .any(|criteria| criteria.may_match(target, namespace))
     }
 }
 
-/// The prepared objects of one kind, or why they are not known.
-type Listed<T> = Result<Vec<Arc<T>>, Unlisted>;
-
-/// The new state of one of the three kinds.
-enum Update {
-    Policies(Listed<Policy>),
-    Bindings(Listed<Binding>),
-    Webhooks(Listed<Webhook>),
+/// A policy, binding or webhook that can match the group.
+#[derive(Clone)]
+enum Prepared {
+    Policy(Arc<Policy>),
+    Binding(Arc<Binding>),
+    Webhook(Arc<Webhook>),
 }
 
-/// Watches all three kinds, and yields the whole configuration after each change. The stream never ends.
+/// The prepared objects of one kind, or why they are not known.
+type Listed = Result<Vec<Prepared>, Unlisted>;
+
+/// Returns what an object `K` has for an API group.
+type Prepare<K> = fn(&str, CheckKind, K) -> Vec<Prepared>;
+
+fn policy(
+    group: &str,
+    kind: CheckKind,
+    object: impl Into<ValidatingAdmissionPolicy>,
+) -> Vec<Prepared> {
+    let policy = Policy::new(group, kind, object.into());
+    Vec::from_iter(policy.map(Arc::new).map(Prepared::Policy))
+}
+
+fn binding(
+    group: &str,
+    kind: CheckKind,
+    object: impl Into<ValidatingAdmissionPolicyBinding>,
+) -> Vec<Prepared> {
+    let binding = Binding::new(group, kind, object.into());
+    Vec::from_iter(binding.map(Arc::new).map(Prepared::Binding))
+}
+
+fn webhooks(
+    group: &str,
+    kind: CheckKind,
+    object: impl Into<ValidatingWebhookConfiguration>,
+) -> Vec<Prepared> {
+    Webhook::all_of(group, kind, object.into())
+        .into_iter()
+        .map(|webhook| Prepared::Webhook(Arc::new(webhook)))
+        .collect()
+}
+
+/// Watches all kinds, and yields the whole configuration after each change. The stream never ends.
 pub(super) fn watch(client: &Client, group: &str) -> impl Stream<Item = Configuration> + use<> {
-    let updates = select_all([
-        watch_kind(client, group, Update::Policies, |group, policy| {
-            Vec::from_iter(Policy::new(group, policy))
-        }),
-        watch_kind(client, group, Update::Bindings, |group, binding| {
-            Vec::from_iter(Binding::new(group, binding))
-        }),
-        watch_kind(client, group, Update::Webhooks, Webhook::all_of),
-    ]);
-    let mut policies = Err(Unlisted::Starting);
-    let mut bindings = Err(Unlisted::Starting);
-    let mut webhooks = Err(Unlisted::Starting);
-    updates.map(move |update| {
-        match update {
-            Update::Policies(listed) => policies = listed,
-            Update::Bindings(listed) => bindings = listed,
-            Update::Webhooks(listed) => webhooks = listed,
-        }
-        combine(&policies, &bindings, &webhooks).unwrap_or_else(|unlisted| Configuration {
-            unlisted: Some(unlisted.clone()),
+    use CheckKind::{MutatingPolicy, MutatingWebhook, Policy, Webhook};
+
+    let watches = [
+        watch_kind::<ValidatingAdmissionPolicy>(client, group, Policy, policy),
+        watch_kind::<ValidatingAdmissionPolicyBinding>(client, group, Policy, binding),
+        watch_kind::<ValidatingWebhookConfiguration>(client, group, Webhook, webhooks),
+        watch_kind::<mutating::PolicyV1>(client, group, MutatingPolicy, policy),
+        watch_kind::<mutating::BindingV1>(client, group, MutatingPolicy, binding),
+        watch_kind::<mutating::PolicyV1beta1>(client, group, MutatingPolicy, policy),
+        watch_kind::<mutating::BindingV1beta1>(client, group, MutatingPolicy, binding),
+        watch_kind::<mutating::Webhooks>(client, group, MutatingWebhook, webhooks),
+    ];
+    let mut kinds = vec![Err(Unlisted::Starting); watches.len()];
+    let numbered = watches
+        .into_iter()
+        .enumerate()
+        .map(|(index, watch)| watch.map(move |listed| (index, listed)).boxed());
+    select_all(numbered).map(move |(index, listed)| {
+        kinds[index] = listed;
+        combine(&kinds).unwrap_or_else(|unlisted| Configuration {
+            unlisted: Some(unlisted),
             ..Configuration::default()
         })
     })
 }
 
-/// Joins the three kinds into a configuration. Fails if one of them is not known.
-fn combine<'a>(
-    policies: &'a Listed<Policy>,
-    bindings: &'a Listed<Binding>,
-    webhooks: &'a Listed<Webhook>,
-) -> Result<Configuration, &'a Unlisted> {
-    let policies = policies.as_ref()?;
-    let bindings = bindings.as_ref()?;
-    let mut bound_policies = Vec::new();
-    for policy in policies {
+/// Joins all kinds into a configuration. Fails if one of them is not known.
+fn combine(kinds: &[Listed]) -> Result<Configuration, Unlisted> {
+    // The maps keep only one copy of an object that the cluster serves in two versions.
+    let mut policies = BTreeMap::new();
+    let mut bindings = BTreeMap::new();
+    let mut configuration = Configuration::default();
+    for prepared in join(kinds)? {
+        match prepared {
+            Prepared::Policy(policy) => {
+                policies.insert((policy.check.kind, policy.check.name.clone()), policy);
+            },
+            Prepared::Binding(binding) => {
+                bindings.insert((binding.kind, binding.name.clone()), binding);
+            },
+            Prepared::Webhook(webhook) => configuration.webhooks.push(webhook),
+        }
+    }
+    // This and the filter below leave out mutating rules for the group `*`, which no mode enforces.
+    configuration
+        .webhooks
+        .retain(|webhook| webhook.criteria(Mode::AllRules).is_enforced());
+    for ((kind, name), policy) in policies {
         let own_bindings: Vec<_> = bindings
-            .iter()
-            .filter(|binding| binding.policy == policy.check.name)
+            .values()
+            .filter(|binding| binding.kind == kind && binding.policy == name)
+            .filter(|binding| policy.criteria(binding, Mode::AllRules).is_enforced())
             .cloned()
             .collect();
         if !own_bindings.is_empty() {
-            bound_policies.push((Arc::clone(policy), own_bindings));
+            configuration.policies.push((policy, own_bindings));
         }
     }
-    Ok(Configuration {
-        policies: bound_policies,
-        webhooks: webhooks.as_ref()?.clone(),
-        unlisted: None,
-    })
+    Ok(configuration)
 }
 
-/// Watches the objects of one kind. `prepare` returns the policy, the binding or the webhooks of an object, if they can
-/// match the group. `update` is the variant of [`Update`] for this kind.
-fn watch_kind<K, T>(
+/// Watches the objects of one kind, and yields all that can match the group after each change.
+fn watch_kind<K>(
     client: &Client,
     group: &str,
-    update: fn(Listed<T>) -> Update,
-    prepare: fn(&str, K) -> Vec<T>,
-) -> BoxStream<'static, Update>
+    kind: CheckKind,
+    prepare: Prepare<K>,
+) -> BoxStream<'static, Listed>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
-    T: Send + Sync + 'static,
 {
     let config = watcher::Config::default().page_size(PAGE_SIZE);
     let events = watch_decoded::<K>(Api::all(client.clone()), &config, &["status"]);
     let state = KindState {
         group: group.into(),
+        kind,
         prepare,
         current: None,
         listing: BTreeMap::new(),
@@ -154,11 +215,11 @@ where
     };
     let updates = futures::stream::unfold(
         (events.boxed(), state),
-        move |(mut events, mut state)| async move {
+        |(mut events, mut state)| async move {
             loop {
                 let event = events.next().await?;
                 if let Some(listed) = state.handle(event).await {
-                    return Some((update(listed), (events, state)));
+                    return Some((listed, (events, state)));
                 }
             }
         },
@@ -168,31 +229,31 @@ where
 
 /// What each object was prepared as, by its name. Objects that cannot match the group are left out. An unreadable object
 /// makes the whole kind [`Unlisted`], because nobody knows which requests it would deny.
-type ByName<T> = BTreeMap<String, Listed<T>>;
+type ByName = BTreeMap<String, Listed>;
 
-/// The state of the watch of one kind `K`, whose objects are prepared as values of `T`.
+/// The state of the watch of one kind `K`.
 ///
 /// - Before the first list is complete, `current` is `None`, and an error of the watch makes the kind [`Unlisted`].
 /// - A list collects its objects in `listing`, and puts them all into force when it is complete.
 /// - From then on, events change single objects in `current`, and errors change nothing. The watch may list again at any time.
-struct KindState<K, T> {
+struct KindState<K> {
     group: Arc<str>,
-    prepare: fn(&str, K) -> Vec<T>,
+    kind: CheckKind,
+    prepare: Prepare<K>,
     /// The objects that are in force, also while the watch fails. It is `None` until the first list is complete.
-    current: Option<ByName<T>>,
+    current: Option<ByName>,
     /// The objects of a list that is still being read. They replace `current` when it is complete.
-    listing: ByName<T>,
+    listing: ByName,
     /// Whether the current failure of the watch has been logged.
     is_failing: bool,
 }
 
-impl<K, T> KindState<K, T>
+impl<K> KindState<K>
 where
     K: Resource<DynamicType = ()> + Send + 'static,
-    T: Send + Sync + 'static,
 {
     /// Handles an event of the watch. Returns all prepared objects of the kind, if they may have changed.
-    async fn handle(&mut self, event: watcher::Result<Event<Decoded<K>>>) -> Option<Listed<T>> {
+    async fn handle(&mut self, event: watcher::Result<Event<Decoded<K>>>) -> Option<Listed> {
         let has_changed = match event {
             Err(error) => return self.handle_error(&error),
             Ok(Event::Init) => {
@@ -214,7 +275,7 @@ where
             return None;
         }
         self.is_failing = false;
-        self.current.as_ref().map(join_objects)
+        self.current.as_ref().map(|objects| join(objects.values()))
     }
 
     /// Adds an object to the list that is being read, unless it cannot match the group.
@@ -250,12 +311,13 @@ where
     fn prepare_in_background(
         &self,
         object: Decoded<K>,
-    ) -> impl Future<Output = (String, Listed<T>)> + use<K, T> {
+    ) -> impl Future<Output = (String, Listed)> + use<K> {
         let name = name_of(&object);
         let group = Arc::clone(&self.group);
+        let kind = self.kind;
         let prepare = self.prepare;
         let task = tokio::task::spawn_blocking(move || match object {
-            Ok(object) => Ok(prepare(&group, object).into_iter().map(Arc::new).collect()),
+            Ok(object) => Ok(prepare(&group, kind, object)),
             Err(unreadable) => Err(Unlisted::Failed(unreadable.to_string())),
         });
         async move {
@@ -271,12 +333,14 @@ where
 
     /// Handles an error of the watch. Returns a new state only before the first list. After that, the objects that
     /// are already known stay in force.
-    fn handle_error(&mut self, error: &watcher::Error) -> Option<Listed<T>> {
+    fn handle_error(&mut self, error: &watcher::Error) -> Option<Listed> {
+        let mut is_forbidden = false;
         let why = if let watcher::Error::InitialListFailed(kube::Error::Api(status)) = error {
             // A cluster that does not serve the kind has no such objects.
             if status.code == 404 && self.current.is_none() {
                 return Some(Ok(Vec::new()));
             }
+            is_forbidden = status.code == 403;
             status.message.clone()
         } else {
             chain(error).to_string()
@@ -292,20 +356,24 @@ where
         if self.current.is_some() {
             return None;
         }
+        // Mutating admission is never run, so a role that lacks only these kinds must not stop all writes.
+        if is_forbidden && self.kind.is_mutating() {
+            return Some(Ok(Vec::new()));
+        }
         let message = format!("{kind} cannot be listed: {why}");
         Some(Err(Unlisted::Failed(message)))
     }
 }
 
 /// Whether an object is readable, and has nothing that can match the group.
-fn cannot_match<T>(prepared: &Listed<T>) -> bool {
+fn cannot_match(prepared: &Listed) -> bool {
     prepared.as_ref().is_ok_and(Vec::is_empty)
 }
 
-/// Joins what all objects were prepared as into one list. Fails if one of them is unreadable.
-fn join_objects<T>(objects: &ByName<T>) -> Listed<T> {
+/// Joins several lists into one. Fails if one of them is not known.
+fn join<'a>(lists: impl IntoIterator<Item = &'a Listed>) -> Listed {
     let mut all = Vec::new();
-    for prepared in objects.values() {
+    for prepared in lists {
         all.extend(prepared.clone()?);
     }
     Ok(all)
@@ -313,7 +381,6 @@ fn join_objects<T>(objects: &ByName<T>) -> Listed<T> {
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
     use runtime_kit::decode::RawObject;
     use serde_json::json;
 
@@ -326,7 +393,8 @@ mod tests {
             serde_json::from_value(object).unwrap();
         let mut state = KindState {
             group: "g".into(),
-            prepare: Webhook::all_of,
+            kind: CheckKind::Webhook,
+            prepare: webhooks,
             current: Some(BTreeMap::new()),
             listing: BTreeMap::new(),
             is_failing: false,

@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 
 use super::configuration::Configuration;
 use super::expression::{self, Expression, Scope};
-use super::matching::Matcher;
+use super::matching::{Criteria, Mode};
 use super::namespace_objects::NamespaceObject;
 use super::params::{Found, Params};
 use super::policy::{Binding, Evaluation, Policy};
@@ -28,7 +28,6 @@ use super::report::{
     AdmissionFailure, Cause, Check, CheckReport, MAX_PROBLEM_BYTES, RefusedRequest, Reporter,
 };
 use super::request::{Operation, Request, Target, Variant};
-use super::validating::Mode;
 use super::webhook::Webhook;
 use crate::auth::{Attributes, AuthError, Authorizer, Decision, User};
 
@@ -42,7 +41,7 @@ const MAX_NAMED_NAMESPACES: usize = 5;
 pub struct Diagnosis {
     /// Its `problem` also covers unreadable parameters and a webhook that cannot be reached.
     pub check: CheckReport,
-    /// What the problem does in [`Mode::Enforce`].
+    /// What the problem does, or would do if the policy or webhook were enforced.
     pub impact: Impact,
 }
 
@@ -121,14 +120,14 @@ impl Diagnoser<'_> {
         // `checks` has the same order: first the policies, then the webhooks.
         let problems_by_check = of_policies.into_iter().chain(of_webhooks);
         configuration
-            .checks()
+            .checks(self.mode)
             .zip(problems_by_check)
-            .map(|(check, problems)| self.summarize(check, problems))
+            .map(|((check, is_enforced), problems)| self.summarize(check, is_enforced, problems))
             .collect()
     }
 
     /// Reports the first of the problems with the greatest impact.
-    fn summarize(&self, check: &Check, mut problems: Vec<Problem>) -> Diagnosis {
+    fn summarize(&self, check: &Check, is_enforced: bool, mut problems: Vec<Problem>) -> Diagnosis {
         if let Err(error) = &self.namespaces {
             problems.push(Problem {
                 impact: Impact::MayRefuse,
@@ -138,7 +137,7 @@ impl Diagnoser<'_> {
             });
         }
         let mut diagnosis = Diagnosis {
-            check: self.reporter.describe(check),
+            check: self.reporter.describe(check, is_enforced),
             impact: Impact::NoRefusal,
         };
         // `max_by_key` returns the last of equal items, so the order is reversed.
@@ -155,19 +154,41 @@ impl Diagnoser<'_> {
         diagnosis
     }
 
-    /// Finds the problems of a policy with all its bindings.
+    /// Finds the problems of a policy with its bindings. If some of them are enforced, the others are left out.
     async fn try_policy(&self, policy: &Policy, bindings: &[Arc<Binding>]) -> Vec<Problem> {
+        let mode = self.mode_to_try(policy.is_enforced(bindings, self.mode));
         let mut tries = Vec::new();
         for binding in bindings {
-            tries.push(self.try_binding(policy, binding));
+            let criteria = policy.criteria(binding, mode);
+            if criteria.is_enforced() {
+                tries.push(self.try_binding(policy, binding, criteria));
+            }
         }
         join_all(tries).await.concat()
     }
 
+    /// The mode in which a check is tried. One that is not enforced is tried as if it were.
+    fn mode_to_try(&self, is_enforced: bool) -> Mode {
+        if is_enforced {
+            self.mode
+        } else {
+            Mode::AllRules
+        }
+    }
+
+    /// Whether real requests are checked by these criteria, and not only the sample.
+    fn is_in_force(&self, criteria: Criteria<'_>) -> bool {
+        criteria.mode == self.mode
+    }
+
     /// Finds the problems of a policy with one binding: a recent refusal, unreadable parameters, and expressions that fail.
-    async fn try_binding(&self, policy: &Policy, binding: &Binding) -> Vec<Problem> {
-        let matchers = [&policy.matcher, &binding.matcher];
-        let Some(mut selection) = self.select_namespaces(&policy.check, &matchers) else {
+    async fn try_binding(
+        &self,
+        policy: &Policy,
+        binding: &Binding,
+        criteria: Criteria<'_>,
+    ) -> Vec<Problem> {
+        let Some(mut selection) = self.select_namespaces(&policy.check, criteria) else {
             return Vec::new();
         };
         // A refusal counts only for the binding that caused it, and only until that binding is changed.
@@ -180,10 +201,10 @@ impl Diagnoser<'_> {
 
         let mut problems = Vec::new();
         problems.extend(unrepeatable_problem(&selection));
-        problems.extend(self.params_problem(&matchers, &selection, &reads));
+        problems.extend(self.params_problem(criteria, &selection, &reads));
         if let Some((namespace, params)) = first_with_params(&selection, &reads) {
             let problem = self
-                .expression_problem(policy, binding, namespace, params)
+                .expression_problem(policy, binding, criteria, namespace, params)
                 .await;
             problems.extend(problem);
         }
@@ -218,7 +239,7 @@ impl Diagnoser<'_> {
     /// be refused in every selected namespace, or if the read still fails for a request that was refused recently.
     fn params_problem(
         &self,
-        matchers: &[&Matcher],
+        criteria: Criteria<'_>,
         selection: &Selection<'_>,
         reads: &ParamReads,
     ) -> Option<Problem> {
@@ -247,26 +268,30 @@ impl Diagnoser<'_> {
         let request = self.request(first, &user, &options);
         let fails_everywhere =
             !reads.is_per_namespace || failed_namespaces.len() == selection.namespaces.len();
-        let refuses_sample = matches_all(matchers, &request, first) && fails_everywhere;
+        let refuses_sample = matches(criteria, &request, first) && fails_everywhere;
         // The first result is that for the namespace of the refused request.
         let still_refuses = selection.refused.is_some() && reads.results[0].is_err();
         Some(Problem::new(why, refuses_sample || still_refuses))
     }
 
     /// The problem of a policy's expressions, if one of them fails for the sample or cannot be compiled. For a mere
-    /// failure, [`sample_problem`] says why the mode matters.
+    /// failure, [`sample_problem`] says why enforcement matters.
     async fn expression_problem(
         &self,
         policy: &Policy,
         binding: &Binding,
+        criteria: Criteria<'_>,
         namespace: &NamespaceObject,
         params: Arc<[expression::Value]>,
     ) -> Option<Problem> {
         let user = sample_user(namespace);
         let options = Map::new();
         let request = self.request(namespace, &user, &options);
-        let failure =
-            evaluate_policy(policy, binding, &request, namespace, Arc::clone(&params)).await;
+        let failure = if matches(criteria, &request, namespace) {
+            evaluate_policy(policy, binding, &request, namespace, Arc::clone(&params)).await
+        } else {
+            None
+        };
         if let Some(defect) = &policy.check.defect {
             // An expression cannot be compiled. Even if the sample does not reach it, other requests may.
             let refuses_sample = failure.is_some();
@@ -277,16 +302,16 @@ impl Diagnoser<'_> {
             }
             return None;
         }
-        match self.mode {
-            Mode::Report => failure.map(|failure| sample_problem(&failure.why)),
-            Mode::Enforce => None,
-        }
+        failure
+            .filter(|_| !self.is_in_force(criteria))
+            .map(|failure| sample_problem(&failure.why))
     }
 
     /// Finds the problems of a webhook: no connection, a recent refusal, and match conditions that fail.
     async fn try_webhook(&self, webhook: &Webhook) -> Vec<Problem> {
-        let matchers = [&webhook.matcher];
-        let Some(selection) = self.select_namespaces(&webhook.check, &matchers) else {
+        let mode = self.mode_to_try(webhook.criteria(self.mode).is_enforced());
+        let criteria = webhook.criteria(mode);
+        let Some(selection) = self.select_namespaces(&webhook.check, criteria) else {
             return Vec::new();
         };
         let has_refused = selection.refused.is_some();
@@ -305,7 +330,7 @@ impl Diagnoser<'_> {
         let conditions_hold = scope.matches(&webhook.conditions).await;
         // A condition that fails does not exclude the sample. Only one that is false does.
         let applies_to_sample =
-            matches_all(&matchers, &request, namespace) && conditions_hold != Ok(false);
+            matches(criteria, &request, namespace) && conditions_hold != Ok(false);
 
         let mut problems = Vec::new();
         if let Err(why) = webhook.probe().await {
@@ -316,25 +341,21 @@ impl Diagnoser<'_> {
             problems.push(Problem::new(defect.clone(), applies_to_sample));
         } else if let Err(why) = conditions_hold
             && applies_to_sample
-            && self.mode == Mode::Report
+            && !self.is_in_force(criteria)
         {
             problems.push(sample_problem(&why));
         }
         problems
     }
 
-    /// Finds the namespaces that all matchers select. Returns `None` if there are none, or if they cannot be listed.
-    fn select_namespaces(&self, check: &Check, matchers: &[&Matcher]) -> Option<Selection<'_>> {
+    /// Finds the namespaces that the criteria select. Returns `None` if there are none, or if they cannot be listed.
+    fn select_namespaces(&self, check: &Check, criteria: Criteria<'_>) -> Option<Selection<'_>> {
         let mut selected: Vec<_> = self
             .namespaces
             .iter()
             .flatten()
             .map(Arc::as_ref)
-            .filter(|namespace| {
-                matchers
-                    .iter()
-                    .all(|matcher| matcher.selects_namespace(&namespace.labels))
-            })
+            .filter(|namespace| criteria.selects_namespace(&namespace.labels))
             .collect();
         if selected.is_empty() {
             return None;
@@ -400,7 +421,7 @@ fn first_with_params<'a>(
     None
 }
 
-/// Evaluates a policy if it matches the request, and returns its failure. A denial is what the policy is for, so it is ignored.
+/// Evaluates a policy, and returns its failure. A denial is what the policy is for, so it is ignored.
 async fn evaluate_policy(
     policy: &Policy,
     binding: &Binding,
@@ -408,9 +429,6 @@ async fn evaluate_policy(
     namespace: &NamespaceObject,
     params: Arc<[expression::Value]>,
 ) -> Option<AdmissionFailure> {
-    if !matches_all(&[&policy.matcher, &binding.matcher], request, namespace) {
-        return None;
-    }
     let mut ignored_denial = None;
     let mut failure = None;
     let evaluation = Evaluation {
@@ -428,7 +446,7 @@ async fn evaluate_policy(
 }
 
 /// The problem of an expression that fails for the sample, perhaps only because the sample lacks a field that real objects
-/// have. It is reported only in [`Mode::Report`], because in [`Mode::Enforce`] real requests show whether the expression fails.
+/// have. It is reported only for a check that is not enforced, because otherwise real requests show whether the expression fails.
 fn sample_problem(why: &str) -> Problem {
     Problem {
         impact: Impact::MayRefuse,
@@ -449,10 +467,8 @@ fn unrepeatable_problem(selection: &Selection<'_>) -> Option<Problem> {
     }
 }
 
-fn matches_all(matchers: &[&Matcher], request: &Request<'_>, namespace: &NamespaceObject) -> bool {
-    matchers
-        .iter()
-        .all(|matcher| matcher.matches(request, Some(&namespace.labels)).is_some())
+fn matches(criteria: Criteria<'_>, request: &Request<'_>, namespace: &NamespaceObject) -> bool {
+    criteria.matches(request, Some(&namespace.labels)).is_some()
 }
 
 /// Whether the match conditions can be true for some object of the request's kind, with one of the parameter objects.

@@ -11,9 +11,88 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::{Selector, SelectorExt};
 use serde_json::Value;
 
-use super::request::{Request, Target, Variant};
+use super::report::CheckKind;
+use super::request::{Operation, Request, Target, Variant};
 
 pub(super) type Labels = BTreeMap<String, String>;
+
+/// Which rules of policies and webhooks a server enforces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Only rules that name its API group. Those for the group `*` are only reported.
+    NamedRules,
+    /// Also the validating rules for the group `*`, as kube-apiserver does.
+    AllRules,
+}
+
+/// Everything that decides whether a webhook, or a policy with one binding, applies to a request.
+#[derive(Clone, Copy)]
+pub(super) struct Criteria<'a> {
+    pub(super) kind: CheckKind,
+    /// The matcher of the policy or webhook.
+    pub(super) own: &'a Matcher,
+    pub(super) binding: Option<&'a Matcher>,
+    pub(super) mode: Mode,
+}
+
+impl<'a> Criteria<'a> {
+    fn matchers(self) -> impl Iterator<Item = &'a Matcher> {
+        std::iter::once(self.own).chain(self.binding)
+    }
+
+    /// The rules that name the group. It is enough if either the policy or its binding has one.
+    fn named_rules(self) -> impl Iterator<Item = &'a Rule> {
+        self.matchers()
+            .flat_map(|matcher| matcher.rules.iter().flatten())
+            .filter(|rule| rule.names_group())
+    }
+
+    /// Whether rules for the group `*` count. Mutating ones never do, because they would only fail.
+    fn follows_wildcards(self) -> bool {
+        self.mode == Mode::AllRules && !self.kind.is_mutating()
+    }
+
+    /// Whether any rule is enforced.
+    pub(super) fn is_enforced(self) -> bool {
+        self.follows_wildcards() || self.named_rules().next().is_some()
+    }
+
+    pub(super) fn selects_namespace(self, labels: &Labels) -> bool {
+        self.matchers()
+            .all(|matcher| matcher.namespaces.matches(labels))
+    }
+
+    /// The part of [`Self::matches`] that needs no object. `namespace` is `None` if its labels are not known.
+    pub(super) fn may_match(self, target: &Target<'_>, namespace: Option<&Labels>) -> bool {
+        // Even with the operation `*`, kube-apiserver does not give a delete to a mutating policy.
+        if self.kind == CheckKind::MutatingPolicy && target.operation == Operation::Delete {
+            return false;
+        }
+        (self.follows_wildcards() || self.named_rules().any(|rule| rule.covers(target)))
+            && self
+                .matchers()
+                .all(|matcher| matcher.may_match(target, namespace))
+    }
+
+    /// If the request matches, returns its objects in the API version that the policy or webhook asks for. `namespace` has
+    /// the labels of the request's namespace, and is `None` at cluster scope.
+    pub(super) fn matches<'r>(
+        self,
+        request: &'r Request<'_>,
+        namespace: Option<&Labels>,
+    ) -> Option<&'r Variant> {
+        if !self.may_match(&request.target, namespace) {
+            return None;
+        }
+        if let Some(binding) = self.binding {
+            binding.matches(request)?;
+        }
+        let is_named = || self.matchers().any(|matcher| matcher.names(request));
+        self.own
+            .matches(request)
+            .filter(|_| self.follows_wildcards() || is_named())
+    }
+}
 
 /// The rules and selectors of one policy, binding or webhook, reduced to the API group of this server.
 pub(super) struct Matcher {
@@ -73,29 +152,20 @@ impl Matcher {
         Self::new(group, resources)
     }
 
-    /// The part of [`Self::matches`] that needs no object. `namespace` is `None` if its labels are not known.
-    pub(super) fn may_match(&self, target: &Target<'_>, namespace: Option<&Labels>) -> bool {
+    /// Whether the rules and the `namespaceSelector` allow a match, as far as that is known without an object.
+    fn may_match(&self, target: &Target<'_>, namespace: Option<&Labels>) -> bool {
         let has_rule = |rules: &Vec<Rule>| rules.iter().any(|rule| rule.covers(target));
         self.rules.as_ref().is_none_or(has_rule)
-            && namespace.is_none_or(|labels| self.selects_namespace(labels))
+            && namespace.is_none_or(|labels| self.namespaces.matches(labels))
     }
 
-    pub(super) fn selects_namespace(&self, labels: &Labels) -> bool {
-        self.namespaces.matches(labels)
-    }
-
-    /// If the request matches, returns its objects in the API version that the matching rule names. `namespace` has the
-    /// labels of the request's namespace, and is `None` at cluster scope.
-    pub(super) fn matches<'a>(
-        &self,
-        request: &'a Request<'_>,
-        namespace: Option<&Labels>,
-    ) -> Option<&'a Variant> {
+    /// If the rules and the `objectSelector` match the request, returns its objects in the API version that the matching
+    /// rule names.
+    fn matches<'a>(&self, request: &'a Request<'_>) -> Option<&'a Variant> {
         let Variant {
             object, old_object, ..
         } = &request.requested;
-        let is_selected = self.may_match(&request.target, namespace)
-            && (self.selects(object) || self.selects(old_object));
+        let is_selected = self.selects(object) || self.selects(old_object);
         if !is_selected || self.find(&self.excluded, request).is_some() {
             return None;
         }
@@ -103,6 +173,13 @@ impl Matcher {
             None => Some(&request.requested),
             Some(rules) => self.find(rules, request),
         }
+    }
+
+    /// Whether a rule that names the group matches the request.
+    fn names(&self, request: &Request<'_>) -> bool {
+        self.rules.iter().flatten().any(|rule| {
+            rule.names_group() && self.find(std::slice::from_ref(rule), request).is_some()
+        })
     }
 
     /// Whether the `objectSelector` selects an object. A null object is only selected by an empty selector.
@@ -149,6 +226,11 @@ fn selector(selector: Option<LabelSelector>) -> Selector {
 struct Rule(NamedRuleWithOperations);
 
 impl Rule {
+    /// Whether the rule has the name of the group. kube-apiserver allows no other group beside `*`.
+    fn names_group(&self) -> bool {
+        self.0.api_groups.iter().flatten().any(|group| group != "*")
+    }
+
     /// Whether the rule names the scope, the operation and the resource of a request.
     fn covers(&self, target: &Target<'_>) -> bool {
         let is_in_scope = match self.0.scope.as_deref() {

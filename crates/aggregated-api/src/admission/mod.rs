@@ -5,6 +5,7 @@ mod configuration;
 mod diagnosis;
 mod expression;
 mod matching;
+mod mutating;
 mod namespace;
 mod namespace_objects;
 mod params;
@@ -15,7 +16,8 @@ mod validating;
 mod webhook;
 
 pub use self::diagnosis::{Diagnosis, Impact};
+pub use self::matching::Mode;
 pub use self::namespace::{KubeNamespaces, NamespaceError, NamespaceLifecycle, StaticNamespaces};
 pub use self::report::{CheckKind, CheckReport, Report};
+pub use self::validating::ValidatingAdmission;
 pub(crate) use self::validating::Validation;
-pub use self::validating::{Mode, ValidatingAdmission};

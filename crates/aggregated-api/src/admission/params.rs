@@ -108,14 +108,17 @@ struct Read {
 pub(super) struct Params {
     client: Client,
     clock: Arc<dyn Clock>,
+    /// What an administrator has to do if the server may not read parameters.
+    remedy: &'static str,
     reads: Mutex<HashMap<String, Read>>,
 }
 
 impl Params {
-    pub(super) fn new(client: Client, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(client: Client, clock: Arc<dyn Clock>, remedy: &'static str) -> Self {
         Self {
             client,
             clock,
+            remedy,
             reads: Mutex::default(),
         }
     }
@@ -227,10 +230,11 @@ impl Params {
         let text = String::from_utf8_lossy(&bytes);
         if !code.is_success() {
             let status: ListOrStatus = serde_json::from_str(&text)?;
-            return Err(status
-                .message
-                .unwrap_or_else(|| code.as_str().to_owned())
-                .into());
+            let message = status.message.unwrap_or_else(|| code.as_str().to_owned());
+            if code == StatusCode::FORBIDDEN {
+                return Err(format!("{message}; {}", self.remedy).into());
+            }
+            return Err(message.into());
         }
         let items: Vec<RawObject<Object>> = if name.is_some() {
             vec![serde_json::from_str(&text)?]

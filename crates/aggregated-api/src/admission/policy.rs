@@ -12,13 +12,16 @@
 //! | the parameters or an audit annotation | a denial, whatever the binding's actions are |
 //! | a `messageExpression` | none: the fixed message is used |
 
+use std::sync::Arc;
+
 use http::StatusCode;
 use k8s_openapi::api::admissionregistration::v1::{
     self, ParamRef, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
 };
 
 use super::expression::{Expression, Scope, Value};
-use super::matching::Matcher;
+use super::matching::{Criteria, Matcher, Mode};
+use super::mutating::CANNOT_MUTATE;
 use super::namespace_objects::NamespaceObject;
 use super::params::{Found, ParamKind, Params};
 use super::report::{AdmissionFailure, Cause, Check, CheckKind, Reporter};
@@ -33,7 +36,7 @@ const MAX_ANNOTATION_BYTES: usize = 10 << 10;
 pub(super) struct Policy {
     /// The policy's name, its `failurePolicy` and its recent failures.
     pub(super) check: Check,
-    pub(super) matcher: Matcher,
+    matcher: Matcher,
     param_kind: Option<ParamKind>,
     /// The `matchConditions`. The policy applies only to requests for which all are true.
     pub(super) conditions: Vec<Expression>,
@@ -74,12 +77,14 @@ impl Validation {
 
 /// A ValidatingAdmissionPolicyBinding, which puts a policy into effect for some requests.
 pub(super) struct Binding {
-    name: String,
+    /// The kind of the policy that it binds.
+    pub(super) kind: CheckKind,
+    pub(super) name: String,
     /// Its resourceVersion.
     pub(super) version: String,
     /// The name of the policy that it binds.
     pub(super) policy: String,
-    pub(super) matcher: Matcher,
+    matcher: Matcher,
     param_ref: Option<ParamRef>,
     /// The `validationActions`: any of `Deny`, `Warn` and `Audit`.
     actions: Vec<String>,
@@ -87,7 +92,11 @@ pub(super) struct Binding {
 
 impl Policy {
     /// Compiles a policy. Returns `None` if it cannot match the API group.
-    pub(super) fn new(group: &str, policy: ValidatingAdmissionPolicy) -> Option<Self> {
+    pub(super) fn new(
+        group: &str,
+        kind: CheckKind,
+        policy: ValidatingAdmissionPolicy,
+    ) -> Option<Self> {
         let spec = policy.spec?;
         let matcher = Matcher::new(group, spec.match_constraints?)?;
         let conditions = Expression::conditions(spec.match_conditions.as_deref());
@@ -118,7 +127,7 @@ impl Policy {
         let name = policy.metadata.name?;
         let failure_policy = spec.failure_policy.as_deref();
         Some(Self {
-            check: Check::new(CheckKind::Policy, name, failure_policy, defect),
+            check: Check::new(kind, name, failure_policy, defect),
             matcher,
             param_kind: spec.param_kind.map(ParamKind::new),
             conditions,
@@ -126,6 +135,23 @@ impl Policy {
             validations,
             annotations,
         })
+    }
+
+    /// What decides whether the policy applies with this binding.
+    pub(super) fn criteria<'a>(&'a self, binding: &'a Binding, mode: Mode) -> Criteria<'a> {
+        Criteria {
+            kind: self.check.kind,
+            own: &self.matcher,
+            binding: Some(&binding.matcher),
+            mode,
+        }
+    }
+
+    /// Whether the policy is enforced with one of these bindings.
+    pub(super) fn is_enforced(&self, bindings: &[Arc<Binding>], mode: Mode) -> bool {
+        bindings
+            .iter()
+            .any(|binding| self.criteria(binding, mode).is_enforced())
     }
 
     /// Reads the parameters for a request in `namespace`. A policy without parameters is evaluated once, with `null`.
@@ -152,9 +178,14 @@ impl Policy {
 
 impl Binding {
     /// Reads a binding. Returns `None` if it cannot match the API group.
-    pub(super) fn new(group: &str, binding: ValidatingAdmissionPolicyBinding) -> Option<Self> {
+    pub(super) fn new(
+        group: &str,
+        kind: CheckKind,
+        binding: ValidatingAdmissionPolicyBinding,
+    ) -> Option<Self> {
         let spec = binding.spec;
         Some(Self {
+            kind,
             name: binding.metadata.name?,
             version: binding.metadata.resource_version.unwrap_or_default(),
             policy: spec.policy_name,
@@ -214,8 +245,9 @@ impl<'a> Evaluation<'a> {
         let mut conditions_scope = Scope::new(self.request, self.variant, &policy.variables);
         conditions_scope.params = params.clone();
         match conditions_scope.matches(&policy.conditions).await {
-            Ok(true) => {},
             Ok(false) => return,
+            _ if policy.check.kind.is_mutating() => return self.fail_with_actions(CANNOT_MUTATE),
+            Ok(true) => {},
             Err(why) => return self.fail_with_actions(&why),
         }
         // Validations need a new scope: the conditions have evaluated their variables without `namespaceObject`.
@@ -381,8 +413,13 @@ impl<'a> Evaluation<'a> {
             "RequestEntityTooLarge" => StatusCode::PAYLOAD_TOO_LARGE,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };
+        let kind = if self.policy.check.kind.is_mutating() {
+            "MutatingAdmissionPolicy"
+        } else {
+            "ValidatingAdmissionPolicy"
+        };
         let why = format!(
-            "ValidatingAdmissionPolicy '{}' with binding '{}' denied request: {message}",
+            "{kind} '{}' with binding '{}' denied request: {message}",
             self.policy.check.name, self.binding.name
         );
         let request = self.request;

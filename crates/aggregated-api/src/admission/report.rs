@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts, Registry};
 use runtime_kit::clock::Clock;
 
+use super::mutating::CANNOT_MUTATE;
 use super::request::{Operation, Target};
 
 /// The interval at which a check that keeps failing is logged.
@@ -41,23 +42,35 @@ pub struct Report {
 /// A policy or a webhook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckReport {
-    /// Which of the two it is.
+    /// What it is.
     pub kind: CheckKind,
     /// The name of a policy. For a webhook, `<configuration>/<webhook>`.
     pub name: String,
     /// Whether its `failurePolicy` is `Ignore`.
     pub ignores_failures: bool,
+    /// False if it matches only by rules for the group `*`, and the [`Mode`](super::Mode) leaves those out.
+    pub is_enforced: bool,
     /// Why it can never be evaluated, or its last failure within an hour.
     pub problem: Option<String>,
 }
 
-/// The two kinds of validating admission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The kinds of policies and webhooks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CheckKind {
     /// A ValidatingAdmissionPolicy.
     Policy,
     /// A webhook of a ValidatingWebhookConfiguration.
     Webhook,
+    /// A MutatingAdmissionPolicy, which always fails.
+    MutatingPolicy,
+    /// A webhook of a MutatingWebhookConfiguration, which always fails.
+    MutatingWebhook,
+}
+
+impl CheckKind {
+    pub(super) fn is_mutating(self) -> bool {
+        matches!(self, Self::MutatingPolicy | Self::MutatingWebhook)
+    }
 }
 
 impl fmt::Display for CheckKind {
@@ -65,6 +78,8 @@ impl fmt::Display for CheckKind {
         f.write_str(match self {
             Self::Policy => "policy",
             Self::Webhook => "webhook",
+            Self::MutatingPolicy => "mutating policy",
+            Self::MutatingWebhook => "mutating webhook",
         })
     }
 }
@@ -121,10 +136,10 @@ struct LoggedFailure {
 
 /// The name, the `failurePolicy` and the recent failures of one policy or webhook.
 pub(super) struct Check {
-    kind: CheckKind,
+    pub(super) kind: CheckKind,
     pub(super) name: String,
     pub(super) ignores_failures: bool,
-    /// Why one of its expressions cannot be compiled.
+    /// Why it can never be evaluated: it is mutating, or one of its expressions cannot be compiled.
     pub(super) defect: Option<String>,
     /// The last failure that was logged. Later ones within [`LOG_INTERVAL`] are only counted.
     last_logged: Mutex<Option<LoggedFailure>>,
@@ -143,7 +158,10 @@ impl Check {
             kind,
             name,
             ignores_failures: failure_policy == Some("Ignore"),
-            defect,
+            defect: kind
+                .is_mutating()
+                .then(|| CANNOT_MUTATE.to_owned())
+                .or(defect),
             last_logged: Mutex::new(None),
             refused: Mutex::new(None),
         }
@@ -231,7 +249,7 @@ impl Reporter {
     }
 
     /// The entry of a check in the [`Report`]. A defect is permanent, so it is shown rather than a recent failure.
-    pub(super) fn describe(&self, check: &Check) -> CheckReport {
+    pub(super) fn describe(&self, check: &Check, is_enforced: bool) -> CheckReport {
         let last_failure = check.last_logged.lock().clone();
         let failure =
             last_failure.filter(|logged| self.clock.elapsed() < logged.at + FAILURE_RETENTION);
@@ -240,6 +258,7 @@ impl Reporter {
             kind: check.kind,
             name: check.name.clone(),
             ignores_failures: check.ignores_failures,
+            is_enforced,
             problem: defect
                 .map(|why| runtime_kit::shortened(why, MAX_PROBLEM_BYTES))
                 .or_else(|| failure.map(|logged| logged.text)),

@@ -4,13 +4,14 @@
 //! whether one of them can match a write, and if so, creates a [`Validation`] for that request.
 //!
 //! The checks that are in force are one immutable [`Configuration`], which [`ValidatingAdmission::run`] replaces after each
-//! change. It is *unlisted* while the server does not know all checks. In [`Mode::Enforce`], writes then get 503, because
-//! they might break a rule that is not known.
+//! change. It is *unlisted* while the server does not know all checks. Writes wait for the first list, and get 503 if it
+//! fails, because they might break a rule that is not known.
 //!
 //! Administrators can ask which checks apply ([`ValidatingAdmission::report`]), and which of them fail
 //! ([`ValidatingAdmission::diagnose`]).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures::StreamExt;
@@ -20,11 +21,13 @@ use prometheus::Registry;
 use runtime_kit::clock::Clock;
 use serde_json::{Map, Value};
 use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::configuration::{self, Configuration, Unlisted};
 use super::diagnosis::{Diagnoser, Diagnosis};
 use super::expression::Scope;
-use super::matching::Labels;
+use super::matching::{Labels, Mode};
 use super::namespace_objects::{NamespaceObject, NamespaceObjects};
 use super::params::Params;
 use super::policy::Evaluation;
@@ -32,33 +35,31 @@ use super::report::{Cause, CheckReport, Report, Reporter};
 use super::request::{Request, Target};
 use crate::error::ApiError;
 
-/// What a server does with the policies and webhooks that match its group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    /// It names them in the log and in the [`Report`], and admits all requests.
-    Report,
-    /// It also checks each write by them. It refuses writes until it has listed them.
-    Enforce,
-}
+/// How long a write waits for the first list of policies and webhooks.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster's ValidatingAdmissionPolicies and validating webhooks, for one API group. Give it to
 /// [`ApiServiceBuilder::validating_admission`](crate::http::ApiServiceBuilder::validating_admission), and
 /// [run](Self::run) it.
 ///
 /// It needs `list` and `watch` on `validatingadmissionpolicies`, `validatingadmissionpolicybindings` and
-/// `validatingwebhookconfigurations`, and must be allowed to read namespaces and the parameters of policies.
+/// `validatingwebhookconfigurations`, and must be allowed to read namespaces and the parameters of policies. If it may also
+/// watch the three mutating kinds, those that name the group fail, so that their `failurePolicy` decides.
 pub struct ValidatingAdmission {
     client: Client,
     group: String,
     mode: Mode,
     configuration: ArcSwap<Configuration>,
+    /// Is cancelled when the first attempt to list the policies and webhooks has ended.
+    started: CancellationToken,
     namespaces: NamespaceObjects,
     params: Params,
     reporter: Reporter,
 }
 
 impl ValidatingAdmission {
-    /// Adds its metric to `metrics`.
+    /// Adds its metric to `metrics`. `params_remedy` tells administrators how to let the server read the parameters of
+    /// policies, and is part of a refusal if it may not.
     ///
     /// # Errors
     /// The metric is already registered.
@@ -66,6 +67,7 @@ impl ValidatingAdmission {
         client: Client,
         group: &str,
         mode: Mode,
+        params_remedy: &'static str,
         clock: Arc<dyn Clock>,
         metrics: &Registry,
     ) -> Result<Arc<Self>, prometheus::Error> {
@@ -76,8 +78,9 @@ impl ValidatingAdmission {
                 unlisted: Some(Unlisted::Starting),
                 ..Configuration::default()
             }),
+            started: CancellationToken::new(),
             namespaces: NamespaceObjects::new(client.clone()),
-            params: Params::new(client.clone(), Arc::clone(&clock)),
+            params: Params::new(client.clone(), Arc::clone(&clock), params_remedy),
             reporter: Reporter::new(metrics, clock)?,
             client,
         }))
@@ -102,10 +105,13 @@ impl ValidatingAdmission {
         let mut configurations = configuration::watch(&self.client, &self.group).boxed();
         let mut logged = Vec::new();
         while let Some(configuration) = configurations.next().await {
-            let has_checks_to_enforce = self.mode == Mode::Enforce && !configuration.is_empty();
-            needs_namespaces.send_replace(has_checks_to_enforce);
+            let has_started = configuration.unlisted != Some(Unlisted::Starting);
             self.configuration.store(Arc::new(configuration));
+            if has_started {
+                self.started.cancel();
+            }
             let checks = self.report().checks;
+            needs_namespaces.send_replace(checks.iter().any(|check| check.is_enforced));
             for check in checks.iter().filter(|check| !logged.contains(*check)) {
                 self.log(check);
             }
@@ -138,12 +144,13 @@ impl ValidatingAdmission {
     fn log(&self, check: &CheckReport) {
         let CheckReport { kind, name, .. } = check;
         let group = &self.group;
-        match self.mode {
-            Mode::Report => {
-                tracing::warn!("the admission {kind} {name} matches {group}, but is not enforced");
-            },
-            Mode::Enforce => tracing::info!("the admission {kind} {name} is enforced for {group}"),
+        if !check.is_enforced {
+            tracing::warn!(
+                "the admission {kind} {name} matches {group} only by a wildcard, and is not enforced"
+            );
+            return;
         }
+        tracing::info!("the admission {kind} {name} is enforced for {group}");
         if let Some(why) = &check.problem {
             tracing::warn!(
                 why,
@@ -152,30 +159,29 @@ impl ValidatingAdmission {
         }
     }
 
-    /// Whether writes are checked.
+    /// Which rules are enforced.
     pub fn mode(&self) -> Mode {
         self.mode
     }
 
     /// Whether the first attempt to list the policies and webhooks has not ended yet.
     pub fn is_starting(&self) -> bool {
-        self.configuration.load().unlisted == Some(Unlisted::Starting)
+        !self.started.is_cancelled()
     }
 
     /// The policies and webhooks that match the group now.
     pub fn report(&self) -> Report {
         let configuration = self.configuration.load();
-        let checks = configuration.checks();
+        let checks = configuration.checks(self.mode);
         Report {
-            unlisted: configuration.unlisted.clone().map(|why| match why {
-                Unlisted::Starting => "the policies and webhooks are not listed yet".to_owned(),
-                Unlisted::Failed(why) => why,
-            }),
-            checks: checks.map(|check| self.reporter.describe(check)).collect(),
+            unlisted: configuration.unlisted.as_ref().map(Unlisted::to_string),
+            checks: checks
+                .map(|(check, is_enforced)| self.reporter.describe(check, is_enforced))
+                .collect(),
         }
     }
 
-    /// Finds out which policies and webhooks refuse writes because they fail, or would do so in [`Mode::Enforce`]. The
+    /// Finds out which policies and webhooks refuse writes because they fail, or would do so in [`Mode::AllRules`]. The
     /// result has the order of [`Report::checks`].
     ///
     /// `sample` is an ordinary new object of the namespaced `resource`, as policies would see it. This reads the parameters
@@ -200,13 +206,13 @@ impl ValidatingAdmission {
 
     /// Whether a write needs a [`Validation`]. It is a quick test, and the only work for a write that nothing matches.
     pub(crate) fn concerns(&self, target: &Target<'_>) -> bool {
-        if self.mode == Mode::Report || target.group != self.group {
+        if target.group != self.group {
             return false;
         }
         let configuration = self.configuration.load();
         // The first test assumes that the namespace may have any labels. Only if that can match are its real labels looked up.
         let unknown_labels = None;
-        if !configuration.may_match(target, unknown_labels) {
+        if !configuration.may_match(self.mode, target, unknown_labels) {
             // While the configuration is unknown, every write needs a `Validation`, which refuses it.
             return configuration.unlisted.is_some();
         }
@@ -214,7 +220,7 @@ impl ValidatingAdmission {
             // The labels are not cached. The `Validation` will read the namespace, and match again.
             return true;
         };
-        configuration.may_match(target, Some(&namespace.labels))
+        configuration.may_match(self.mode, target, Some(&namespace.labels))
     }
 
     /// Evaluates all policies that match the request, and returns the first denial.
@@ -228,13 +234,17 @@ impl ValidatingAdmission {
         let mut matched = Vec::new();
         let mut reads = Vec::new();
         for (policy, bindings) in &configuration.policies {
-            let Some(variant) = policy.matcher.matches(request, labels) else {
+            let mut variant = None;
+            let mut matching_bindings = Vec::new();
+            for binding in bindings {
+                if let Some(found) = policy.criteria(binding, self.mode).matches(request, labels) {
+                    variant = Some(found);
+                    matching_bindings.push(binding);
+                }
+            }
+            let Some(variant) = variant else {
                 continue;
             };
-            let matching_bindings: Vec<_> = bindings
-                .iter()
-                .filter(|binding| binding.matcher.matches(request, labels).is_some())
-                .collect();
             for binding in &matching_bindings {
                 reads.push(policy.read_params(binding, request.target.namespace, &self.params));
             }
@@ -277,7 +287,10 @@ impl ValidatingAdmission {
     ) -> Result<(), ApiError> {
         let mut calls = Vec::new();
         for webhook in &configuration.webhooks {
-            let Some(variant) = webhook.matcher.matches(request, namespace_labels) else {
+            let Some(variant) = webhook
+                .criteria(self.mode)
+                .matches(request, namespace_labels)
+            else {
                 continue;
             };
             let mut scope = Scope::new(request, variant, &[]);
@@ -309,9 +322,17 @@ impl Validation {
     /// Admits or refuses the write of one object. The webhooks are called only if no policy has denied it.
     pub(crate) async fn check(&self, request: &Request<'_>) -> Result<(), ApiError> {
         let admission = &*self.admission;
+        if admission.is_starting() {
+            // If the time runs out, the configuration is still unlisted, which refuses the write below.
+            timeout(START_TIMEOUT, admission.started.cancelled())
+                .await
+                .ok();
+        }
         let configuration = admission.configuration.load_full();
-        if configuration.unlisted.is_some() {
-            let why = "the cluster's admission policies are not listed yet, or one cannot be read; try again, or see the log of this API server";
+        if let Some(unlisted) = &configuration.unlisted {
+            let why = format!(
+                "writes are refused until the cluster's admission policies are known: {unlisted}"
+            );
             return Err(ApiError::service_unavailable(why).retry_after(1));
         }
         let namespace = admission.namespaces.get(request.target.namespace).await?;

@@ -15,6 +15,8 @@ const MAX_MANAGER_BYTES: u8 = 128;
 /// How a write handles unknown and duplicate fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldValidation {
+    /// The request does not say. This is like `Warn`, unless the resource has strict creates.
+    Unset,
     /// Removes them.
     Ignore,
     /// Removes them and sends a warning.
@@ -53,7 +55,8 @@ impl WriteOptions {
             ));
         }
         let field_validation = match query.get("fieldValidation").unwrap_or_default() {
-            "" | "Warn" => FieldValidation::Warn,
+            "" => FieldValidation::Unset,
+            "Warn" => FieldValidation::Warn,
             "Ignore" => FieldValidation::Ignore,
             "Strict" => FieldValidation::Strict,
             other => {

@@ -108,6 +108,7 @@ impl<T: Object> ComputedResource<T> {
             ctx,
             name: "",
             field_validation,
+            synonyms: None,
         };
         let mut value = checks.prune(body)?;
         if let Some(object) = value.as_object_mut() {

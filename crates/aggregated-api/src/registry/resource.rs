@@ -25,6 +25,7 @@ use crate::admission::NamespaceLifecycle;
 use crate::error::ApiError;
 use crate::options::{FieldValidation, ListOptions, ReadAt};
 use crate::schema::discovery::{ServedKind, ServedSubresource};
+use crate::schema::field_hints::Synonyms;
 use crate::schema::resource_info::{InvalidResource, ResourceInfo};
 use crate::schema::scale;
 
@@ -42,6 +43,8 @@ pub struct Resource<T: Object> {
     status: Option<Arc<dyn UpdateStrategy<T>>>,
     subresources: Vec<Arc<dyn AnySubresource<T>>>,
     batched: &'static [&'static str],
+    /// `Some` if creates are strict by default.
+    synonyms: Option<Synonyms>,
     unstored: Option<Arc<dyn UnstoredChanges<T>>>,
 }
 
@@ -73,6 +76,7 @@ impl<T: Object> Resource<T> {
             status: None,
             subresources: Vec::new(),
             batched: &[],
+            synonyms: None,
             unstored: None,
         }
     }
@@ -145,6 +149,17 @@ impl<T: Object> Resource<T> {
     #[must_use]
     pub fn unstored_changes(mut self, changes: Arc<dyn UnstoredChanges<T>>) -> Self {
         self.unstored = Some(changes);
+        self
+    }
+
+    /// Makes `Strict` the default `fieldValidation` of a create, where kube-apiserver has `Warn`. Each message about an
+    /// unknown field of this kind then also names the field that was probably meant.
+    ///
+    /// `synonyms` has words that users may try, each with the path of the right field, such as `("color", "spec.paint")`.
+    /// Typing errors, abbreviations and fields at the wrong level are recognised without it.
+    #[must_use]
+    pub fn strict_creates(mut self, synonyms: &'static [(&'static str, &'static str)]) -> Self {
+        self.synonyms = Some(synonyms);
         self
     }
 
@@ -329,12 +344,17 @@ impl<T: Object> AnyResource for ServedVersion<T> {
         request: WriteRequest,
     ) -> Result<WriteResponse, ApiError> {
         let resource = &*self.resource;
+        let field_validation = match (field_validation, &request, resource.synonyms) {
+            (FieldValidation::Unset, WriteRequest::Create(_), Some(_)) => FieldValidation::Strict,
+            _ => field_validation,
+        };
         let write = Write {
             collection: &resource.collection,
             version: &self.version,
             ctx,
             name,
             field_validation,
+            synonyms: resource.synonyms,
         };
         let not_allowed = ApiError::method_not_allowed;
         let response = match request {

@@ -3,6 +3,7 @@
 
 pub(crate) mod age;
 pub(crate) mod discovery;
+pub(crate) mod field_hints;
 pub(crate) mod object_meta;
 pub(crate) mod openapi;
 pub(crate) mod resource_info;

@@ -232,6 +232,24 @@ impl Schema {
         }
     }
 
+    /// The paths of all declared fields, such as `spec.rules[].name`.
+    pub(super) fn field_paths(&self) -> Vec<String> {
+        let mut paths = Vec::new();
+        self.collect_field_paths("", &mut paths);
+        paths
+    }
+
+    fn collect_field_paths(&self, path: &str, paths: &mut Vec<String>) {
+        if let Some(items) = &self.items {
+            items.collect_field_paths(&format!("{path}[]"), paths);
+        }
+        for (name, schema) in &self.properties {
+            let field = join(path, name);
+            schema.collect_field_paths(&field, paths);
+            paths.push(field);
+        }
+    }
+
     /// The schema of the field `name` of an object.
     fn child(&self, name: &str) -> Option<&Self> {
         self.properties.get(name).or(self.additional.as_deref())

@@ -1,6 +1,8 @@
 //! The doctor's check of admission. It asks lease-apiserver which admission policies and webhooks
 //! match the lease API, and whether they work. The server's answer is a `LeaseAdmission`, which
-//! calls each policy or webhook a *check*. They refuse leases only if admission is *enforced*.
+//! calls each policy or webhook a *check*. It refuses leases only if it is *enforced*.
+
+mod upgrade;
 
 use crawl_api::lease_admission::{AdmissionCheck, AdmissionImpact, LeaseAdmission, NAME};
 use kube::Api;
@@ -10,11 +12,17 @@ use crate::finding::{Finding, Level};
 use crate::session::Session;
 
 const SUBJECT: &str = "admission";
+const MUTATING_REMEDY: &str =
+    "remove leases.crawl.example.com from its rules, see docs/leases/admission.md";
 
 pub(crate) async fn read(session: &Session) -> Vec<Finding> {
     let api: Api<LeaseAdmission> = Api::all(session.client.clone());
     let why = match api.get(NAME).await {
-        Ok(admission) => return findings_of(admission),
+        Ok(admission) if admission.spec.enforces_named_rules => return findings_of(admission),
+        Ok(admission) => {
+            let coming = upgrade::read(session, &admission).await;
+            return findings_of(admission).into_iter().chain(coming).collect();
+        },
         // lease-apiserver is not installed, or it is down, which another check reports.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 503) => return Vec::new(),
         Err(kube::Error::Api(status)) if status.code == 403 => {
@@ -30,12 +38,12 @@ pub(crate) async fn read(session: &Session) -> Vec<Finding> {
     )]
 }
 
-/// Returns a summary, and then a finding for each policy or webhook that fails.
+/// Returns summaries, and then a finding for each policy or webhook that fails.
 fn findings_of(admission: LeaseAdmission) -> Vec<Finding> {
     let spec = admission.spec;
     let status = admission.status.unwrap_or_default();
     if let Some(why) = &status.problem {
-        let finding = if spec.enforced {
+        let finding = if spec.enforced || spec.enforces_named_rules {
             Finding::new(
                 Level::Fail,
                 SUBJECT,
@@ -46,36 +54,34 @@ fn findings_of(admission: LeaseAdmission) -> Vec<Finding> {
         };
         return vec![finding.remedy("check that lease-apiserver has the roles that come with it in the chart or the manifests. If the message names an object, correct that object")];
     }
-    let names = status
-        .checks
-        .iter()
-        .map(full_name)
-        .collect::<Vec<_>>()
-        .join(", ");
-    let is_refusing = status.checks.iter().any(refuses);
-    let summary = if names.is_empty() {
-        Finding::new(
-            Level::Ok,
-            SUBJECT,
-            "no policy or webhook matches the lease API",
-        )
-    } else if spec.enforced {
+    if status.checks.is_empty() {
+        let message = "no policy or webhook matches the lease API";
+        return vec![Finding::new(Level::Ok, SUBJECT, message)];
+    }
+    let is_enforced = |check: &AdmissionCheck| spec.enforced || check.enforced;
+    let (enforced, others): (Vec<_>, Vec<_>) =
+        status.checks.iter().partition(|check| is_enforced(check));
+    let mut findings = Vec::new();
+    if !enforced.is_empty() {
+        let is_refusing = enforced.iter().copied().any(refuses);
         let level = if is_refusing { Level::Warn } else { Level::Ok };
-        Finding::new(level, SUBJECT, format!("enforced: {names}"))
-    } else {
+        let message = format!("enforced: {}", full_names(&enforced));
+        findings.push(Finding::new(level, SUBJECT, message));
+    }
+    if !others.is_empty() {
+        let names = full_names(&others);
         let message = format!("these match the lease API, but are not enforced: {names}");
-        let remedy = if status.checks.iter().any(may_refuse) {
-            "do not switch enforcement on before you have looked at the problems below, see docs/leases/admission.md"
+        let remedy = if others.iter().copied().any(may_refuse) {
+            "do not enforce them before you have looked at the problems below, see docs/leases/admission.md"
         } else {
-            "set leaseApiserver.admission.enforce in the chart, or --enforce-admission, see docs/leases/admission.md"
+            "to enforce rules for all API groups, set leaseApiserver.admission.enforce in the chart, or --enforce-admission, see docs/leases/admission.md"
         };
-        Finding::new(Level::Warn, SUBJECT, message).remedy(remedy)
-    };
-    let problems = status
-        .checks
-        .iter()
-        .filter_map(|check| describe_failure(check, spec.enforced));
-    std::iter::once(summary).chain(problems).collect()
+        findings.push(Finding::new(Level::Warn, SUBJECT, message).remedy(remedy));
+    }
+    for check in &status.checks {
+        findings.extend(describe_failure(check, is_enforced(check)));
+    }
+    findings
 }
 
 /// The finding for a policy or webhook, if it fails.
@@ -102,14 +108,22 @@ fn describe_failure(check: &AdmissionCheck, is_enforced: bool) -> Option<Finding
     };
     let name = full_name(check);
     let message = format!("{name} fails, and has the failurePolicy {policy}{effect}: {why}");
-    let remedy = if check.kind == "webhook" {
+    let remedy = if check.kind.starts_with("mutating") {
+        MUTATING_REMEDY
+    } else if check.kind == "webhook" {
         "make sure that lease-apiserver can call it, or exclude the lease API from its rules. A past failure is shown for an \
          hour, see docs/leases/admission.md"
     } else {
         "correct it, or exclude the lease API from its rules. If its parameters are forbidden, list them in \
-         leaseApiserver.admission.params and set grantParams. A past failure is shown for an hour, see docs/leases/admission.md"
+         leaseApiserver.admission.params and set grantParams. Without Helm, give the ServiceAccount lease-apiserver a role \
+         with get and list on them. A past failure is shown for an hour, see docs/leases/admission.md"
     };
     Some(Finding::new(level, SUBJECT, message).remedy(remedy))
+}
+
+fn full_names(checks: &[&AdmissionCheck]) -> String {
+    let names: Vec<_> = checks.iter().copied().map(full_name).collect();
+    names.join(", ")
 }
 
 fn full_name(check: &AdmissionCheck) -> String {

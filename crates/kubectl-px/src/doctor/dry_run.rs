@@ -15,6 +15,7 @@ use k8s_openapi::api::authorization::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kube::Api;
 use kube::api::PostParams;
+use lease_client::create_lease;
 
 use crate::error::Error;
 use crate::finding::Scope;
@@ -85,7 +86,9 @@ pub(super) async fn try_lease(session: &Session, group: &Scope) -> DryRunOutcome
         dry_run: true,
         ..PostParams::default()
     };
-    let create = session.request_for(PLURAL, "create", async || api.create(&params, &lease).await);
+    let create = session.request_for(PLURAL, "create", async || {
+        create_lease(&api, &params, &lease).await
+    });
     let Err(error) = Box::pin(create).await else {
         return DryRunOutcome::Granted;
     };

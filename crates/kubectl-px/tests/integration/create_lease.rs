@@ -131,6 +131,7 @@ async fn a_server_dry_run_creates_nothing() {
     );
     let api = fake.api.lock();
     assert!(api.creates[0].query.contains("dryRun=All"));
+    assert!(api.creates[0].query.ends_with("&fieldValidation=Warn"));
     assert!(api.leases.is_empty());
 }
 

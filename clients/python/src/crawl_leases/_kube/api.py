@@ -135,7 +135,9 @@ class Api:
     ) -> Lease:
         """Creates a lease. It needs a name or a requestID, or else a repeated create would take two proxies."""
         body = {"kind": "ProxyLease", "metadata": {**metadata, "labels": {CLIENT_LABEL: self._name}}, "spec": spec}
-        return Lease.parse(await self._call("POST", "?dryRun=All" if dry_run else "", body, patience))
+        # The server may be one release behind, and would refuse fields that it does not know.
+        query = "?fieldValidation=Warn" + ("&dryRun=All" if dry_run else "")
+        return Lease.parse(await self._call("POST", query, body, patience))
 
     async def denial(self, spec: Mapping[str, Any]) -> NoProxyAvailable | None:
         """Asks in a dry run why this spec gets no proxy, because a lease that waits does not say why."""

@@ -12,7 +12,8 @@ use uuid::Uuid;
 use self::endpoint::{CallError, Endpoint};
 use self::review::{Response, Review, Status};
 use super::expression::Expression;
-use super::matching::Matcher;
+use super::matching::{Criteria, Matcher, Mode};
+use super::mutating::CANNOT_MUTATE;
 use super::report::{AdmissionFailure, Cause, Check, CheckKind, Reporter};
 use super::request::{Request, Variant};
 use crate::error::{ApiError, GroupResource};
@@ -25,7 +26,7 @@ const MAX_WARNINGS: usize = 256;
 pub(super) struct Webhook {
     /// The webhook's full name, its `failurePolicy` and its recent failures.
     pub(super) check: Check,
-    pub(super) matcher: Matcher,
+    matcher: Matcher,
     pub(super) conditions: Vec<Expression>,
     /// The webhook's own name. The name in `check` also has that of its configuration.
     name: String,
@@ -37,7 +38,11 @@ pub(super) struct Webhook {
 
 impl Webhook {
     /// The webhooks of a configuration that can match the group.
-    pub(super) fn all_of(group: &str, configuration: ValidatingWebhookConfiguration) -> Vec<Self> {
+    pub(super) fn all_of(
+        group: &str,
+        kind: CheckKind,
+        configuration: ValidatingWebhookConfiguration,
+    ) -> Vec<Self> {
         let parent = configuration.metadata.name.unwrap_or_default();
         configuration
             .webhooks
@@ -54,7 +59,7 @@ impl Webhook {
                     .iter()
                     .find(|version| matches!(version.as_str(), "v1" | "v1beta1"));
                 Some(Self {
-                    check: Check::new(CheckKind::Webhook, name, failure_policy, defect),
+                    check: Check::new(kind, name, failure_policy, defect),
                     matcher,
                     conditions,
                     api_version: version.map(|version| format!("admission.k8s.io/{version}")),
@@ -64,6 +69,16 @@ impl Webhook {
                 })
             })
             .collect()
+    }
+
+    /// What decides whether the webhook applies.
+    pub(super) fn criteria(&self, mode: Mode) -> Criteria<'_> {
+        Criteria {
+            kind: self.check.kind,
+            own: &self.matcher,
+            binding: None,
+            mode,
+        }
     }
 
     /// Asks the webhook about a request. Fails if it denies, or if the call fails and the `failurePolicy` is `Fail`.
@@ -86,6 +101,10 @@ impl Webhook {
                     return Ok(());
                 }
                 let message = format!("failed calling webhook {name:?}: {why}");
+                if self.check.kind.is_mutating() {
+                    // Clients would repeat the request after a 500, although it can never succeed.
+                    return Err(request.forbidden(&message));
+                }
                 return Err(ApiError::internal(&message, "its failurePolicy is Fail"));
             },
         };
@@ -137,21 +156,26 @@ impl Webhook {
 
     /// Checks that the webhook can be called, as far as that is possible without sending a review.
     pub(super) async fn probe(&self) -> Result<(), String> {
-        if self.api_version.is_none() {
-            return Err(NO_VERSION.to_owned());
-        }
+        self.review_version()?;
         self.endpoint
             .connect()
             .await
             .map_err(|why| format!("it cannot be reached: {why}"))
     }
 
+    /// The `apiVersion` of its AdmissionReviews, or why it cannot get any.
+    fn review_version(&self) -> Result<&str, String> {
+        if self.check.kind.is_mutating() {
+            return Err(CANNOT_MUTATE.to_owned());
+        }
+        self.api_version
+            .as_deref()
+            .ok_or_else(|| NO_VERSION.to_owned())
+    }
+
     /// Sends an AdmissionReview with the objects in `variant`, and returns the verified response.
     async fn call(&self, request: &Request<'_>, variant: &Variant) -> Result<Response, CallError> {
-        let api_version = self
-            .api_version
-            .as_deref()
-            .ok_or_else(|| NO_VERSION.to_owned())?;
+        let api_version = self.review_version()?;
         let uid = Uuid::new_v4().to_string();
         let mut described = request.describe(variant);
         described["uid"] = uid.as_str().into();

@@ -9,11 +9,12 @@ use serde_json::{Value, json};
 
 use super::super::strategy::{Object, UpdateStrategy};
 use super::update::{check_name, set_field};
-use super::{Change, Create, MAX_ATTEMPTS, Part, Update, Write, WriteResponse, run};
+use super::{BodyChecks, Change, Create, MAX_ATTEMPTS, Part, Update, Write, WriteResponse, run};
 use crate::apply::{Applied, Managers, Writer};
 use crate::auth::{Attributes, require};
 use crate::codec::decode::Decoded;
 use crate::error::ApiError;
+use crate::options::FieldValidation;
 use crate::schema::resource_info::ResourceInfo;
 use crate::schema::scale::{self, ScalePaths};
 use crate::store::Revision;
@@ -41,6 +42,9 @@ pub(crate) async fn run_apply<'a, T: Object>(
         && let Some(paths) = &info.scale_paths
     {
         manifest.convert_from_scale(info, paths)?;
+    }
+    if write.synonyms.is_some() {
+        manifest.refuse_unknown_fields(write)?;
     }
     // Another client may create or delete the object in the meantime. Then the choice between create and update is made
     // again.
@@ -110,6 +114,23 @@ impl Manifest {
             return Err(ApiError::bad_request(message));
         }
         Ok(())
+    }
+
+    /// Refuses unknown fields with the message of a strict create, which names the right ones. The merge would refuse them
+    /// too, whatever `fieldValidation` is.
+    fn refuse_unknown_fields<T: Object>(&self, write: &Write<'_, T>) -> Result<(), ApiError> {
+        let info = &write.version.info;
+        let checks = BodyChecks {
+            field_validation: FieldValidation::Strict,
+            ..write.body_checks()
+        };
+        let body = Decoded {
+            value: self.body.value.clone(),
+            duplicates: Vec::new(),
+        };
+        checks
+            .remove_unknown_fields(&info.schema, &info.kind, body)
+            .map(drop)
     }
 
     /// Converts the manifest of a `Scale` to a manifest of the scaled object that sets only the replicas.

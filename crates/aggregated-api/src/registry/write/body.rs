@@ -8,6 +8,7 @@ use super::super::metadata;
 use crate::codec::decode::Decoded;
 use crate::error::{ApiError, FieldError, MAX_REPORTED, listed};
 use crate::options::FieldValidation;
+use crate::schema::field_hints::{Synonyms, hint};
 use crate::schema::resource_info::ResourceInfo;
 use crate::schema::structural::Schema;
 
@@ -19,6 +20,8 @@ pub(crate) struct BodyChecks<'a> {
     /// Name in the URL. Empty for a create.
     pub(crate) name: &'a str,
     pub(crate) field_validation: FieldValidation,
+    /// With `Some`, a message about an unknown field of the kind names the right one. With `None`, it is that of kube-apiserver.
+    pub(crate) synonyms: Option<Synonyms>,
 }
 
 impl BodyChecks<'_> {
@@ -106,12 +109,15 @@ impl BodyChecks<'_> {
         } = body;
         let unknown = schema.prune(&mut value);
         let mut mistakes = Vec::new();
-        mistakes.extend(
-            unknown
-                .paths
-                .iter()
-                .map(|path| format!("unknown field {path:?}")),
-        );
+        // The synonyms are not about the bodies of subresources, which have other kinds.
+        let synonyms = self.synonyms.filter(|_| kind == self.info.kind);
+        for path in &unknown.paths {
+            let hint = synonyms.and_then(|synonyms| hint(schema, synonyms, path));
+            mistakes.push(match hint {
+                Some(hint) => format!("unknown field {path:?} ({hint})"),
+                None => format!("unknown field {path:?}"),
+            });
+        }
         mistakes.extend(
             duplicates
                 .iter()
@@ -128,7 +134,7 @@ impl BodyChecks<'_> {
                     listed(&mistakes, ", ", unknown.omitted)
                 )));
             },
-            FieldValidation::Warn => {
+            FieldValidation::Warn | FieldValidation::Unset => {
                 // This comes first, because a response has room only for the first warnings.
                 if unknown.omitted > 0 {
                     let total = unknown.paths.len() + unknown.omitted;

@@ -20,6 +20,7 @@ use crate::codec::decode::Decoded;
 use crate::codec::patch::Patch;
 use crate::error::{ApiError, FieldError};
 use crate::options::{DeleteOptions, FieldValidation};
+use crate::schema::field_hints::Synonyms;
 
 mod admission;
 mod apply;
@@ -107,6 +108,8 @@ pub(crate) struct Write<'a, T> {
     /// Name in the URL. Empty for a create.
     pub(crate) name: &'a str,
     pub(crate) field_validation: FieldValidation,
+    /// See [`BodyChecks::synonyms`].
+    pub(crate) synonyms: Option<Synonyms>,
 }
 
 /// The steps of one kind of request, in the order in which [`run`] calls them.
@@ -314,6 +317,7 @@ impl<T: Object> Write<'_, T> {
             ctx: self.ctx,
             name: self.name,
             field_validation: self.field_validation,
+            synonyms: self.synonyms,
         }
     }
 }

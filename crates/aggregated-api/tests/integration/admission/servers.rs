@@ -239,7 +239,8 @@ impl Servers {
         let admission = ValidatingAdmission::new(
             client_of_server,
             GROUP,
-            Mode::Enforce,
+            Mode::AllRules,
+            "bind a role to the user server",
             Arc::clone(&clock),
             &metrics,
         )
