@@ -1,12 +1,12 @@
 //! Ended leases that will be deleted. They stay for a minute, so that their holders can read why they ended.
 //!
-//! Controllers add leases. `controllers/lease_retention.rs` deletes them.
+//! Controllers add leases. `controllers/lease_retention.rs` deletes them, and so does a request that needs their memory.
 //!
 //! This file also counts the *kept* leases of each namespace: ended ones with finalizers, whose objects will outlast
 //! their deletion. They count towards the quota for such objects already, because a namespace could otherwise pile
 //! them up within that minute. So whoever adds a lease first calls [`EndedLeases::set_kept`].
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,11 +16,12 @@ use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 use tokio::sync::Notify;
 
+use crate::allocator::NamespaceQueues;
 use crate::allocator::lease::LeaseKey;
 
 /// How long an ended lease stays.
 const RETENTION: Duration = Duration::from_mins(1);
-/// The most ended leases that stay. If there are more, the oldest are deleted earlier.
+/// The most ended leases that stay. If there are more, the namespace with the most loses its oldest.
 const MAX_LEASES: usize = 10_000;
 
 #[derive(Debug)]
@@ -34,7 +35,7 @@ pub struct EndedLeases {
 
 #[derive(Debug, Default)]
 struct Queue {
-    by_deadline: BTreeSet<(Duration, LeaseKey)>,
+    by_deadline: NamespaceQueues<LeaseKey>,
     deadlines: HashMap<LeaseKey, Duration>,
 }
 
@@ -59,7 +60,8 @@ impl EndedLeases {
         let mut queue = self.queue.lock();
         if !queue.deadlines.contains_key(&key) {
             queue.deadlines.insert(key.clone(), deadline);
-            queue.by_deadline.insert((deadline, key));
+            let namespace = Arc::clone(&key.namespace);
+            queue.by_deadline.insert(&namespace, (deadline, key));
         }
         drop(queue);
         self.added.notify_one();
@@ -85,23 +87,43 @@ impl EndedLeases {
         self.kept.lock().get(namespace).map_or(0, HashSet::len)
     }
 
-    /// Forgets a lease that was deleted before its time.
+    /// Forgets a lease that was deleted.
     pub fn remove(&self, key: &LeaseKey) {
         self.set_kept(key, false);
+        self.unschedule(key);
+    }
+
+    /// Lets a lease whose deletion has failed stay for another [`RETENTION`].
+    pub(crate) fn postpone(&self, key: LeaseKey) {
+        self.unschedule(&key);
+        self.add(key);
+    }
+
+    fn unschedule(&self, key: &LeaseKey) {
         let mut queue = self.queue.lock();
         if let Some(deadline) = queue.deadlines.remove(key) {
-            queue.by_deadline.remove(&(deadline, key.clone()));
+            queue
+                .by_deadline
+                .remove(&key.namespace, &(deadline, key.clone()));
         }
     }
 
-    /// Waits until leases must be deleted, and takes at most `limit` of them.
-    pub async fn take_due(&self, limit: usize) -> Vec<LeaseKey> {
+    /// The leases of a namespace that have ended first, at most `limit`.
+    pub(crate) fn oldest_of(&self, namespace: &str, limit: usize) -> Vec<LeaseKey> {
+        let queue = self.queue.lock();
+        let oldest = queue.by_deadline.of(namespace).take(limit);
+        oldest.map(|(_, key)| key.clone()).collect()
+    }
+
+    /// Waits until leases must be deleted, and returns at most `limit` of them. They are due until
+    /// they are removed or postponed.
+    pub async fn due(&self, limit: usize) -> Vec<LeaseKey> {
         loop {
             let added = self.added.notified();
             let (due, next) = {
-                let mut queue = self.queue.lock();
+                let queue = self.queue.lock();
                 let now = self.clock.elapsed();
-                (queue.take_due(now, limit), queue.next_deadline())
+                (queue.due(now, limit), queue.by_deadline.earliest())
             };
             if !due.is_empty() {
                 return due;
@@ -121,27 +143,14 @@ impl EndedLeases {
 }
 
 impl Queue {
-    /// Takes the oldest leases: those whose time is up, or more if that leaves over [`MAX_LEASES`]. It takes at most `limit`.
-    fn take_due(&mut self, now: Duration, limit: usize) -> Vec<LeaseKey> {
+    /// The leases whose time is up, or else those beyond [`MAX_LEASES`]. It returns at most `limit`.
+    fn due(&self, now: Duration, limit: usize) -> Vec<LeaseKey> {
+        let mut due: Vec<_> = self.by_deadline.until(now).take(limit).collect();
         let surplus = self.by_deadline.len().saturating_sub(MAX_LEASES);
-        let due = self
-            .by_deadline
-            .iter()
-            .take(limit)
-            .take_while(|(deadline, _)| *deadline <= now)
-            .count();
-        let mut taken = Vec::new();
-        for _ in 0..due.max(surplus).min(limit) {
-            if let Some((_, key)) = self.by_deadline.pop_first() {
-                self.deadlines.remove(&key);
-                taken.push(key);
-            }
+        if due.is_empty() && surplus > 0 {
+            due.extend(self.by_deadline.longest().take(surplus.min(limit)));
         }
-        taken
-    }
-
-    fn next_deadline(&self) -> Option<Duration> {
-        self.by_deadline.first().map(|(deadline, _)| *deadline)
+        due.into_iter().map(|(_, key)| key.clone()).collect()
     }
 }
 
@@ -165,16 +174,24 @@ mod tests {
         let clock = SteppedClock::default();
         let ended = EndedLeases::new(Arc::new(clock.clone()));
         ended.add(key("a"));
-        assert_eq!(ended.take_due(8).now_or_never(), None);
+        assert_eq!(ended.due(8).now_or_never(), None);
         clock.advance(Duration::from_mins(1));
-        assert_eq!(ended.take_due(8).now_or_never(), Some(vec![key("a")]));
+        assert_eq!(ended.due(8).now_or_never(), Some(vec![key("a")]));
+        ended.remove(&key("a"));
 
-        for number in 0..=MAX_LEASES {
+        // The oldest lease of all belongs to a quiet namespace, which keeps it.
+        ended.add(LeaseKey {
+            namespace: "quiet".into(),
+            ..key("b")
+        });
+        clock.advance(Duration::from_secs(1));
+        for number in 0..MAX_LEASES {
             ended.add(key(&format!("{number:05}")));
         }
-        let oldest = ended.take_due(8).now_or_never();
+        let oldest = ended.due(8).now_or_never();
         assert_eq!(oldest, Some(vec![key("00000")]));
-        assert_eq!(ended.take_due(8).now_or_never(), None);
+        ended.remove(&key("00000"));
+        assert_eq!(ended.due(8).now_or_never(), None);
     }
 
     #[test]
@@ -184,6 +201,6 @@ mod tests {
         ended.add(key("a"));
         ended.remove(&key("a"));
         clock.advance(Duration::from_mins(2));
-        assert_eq!(ended.take_due(8).now_or_never(), None);
+        assert_eq!(ended.due(8).now_or_never(), None);
     }
 }

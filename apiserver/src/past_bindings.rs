@@ -4,7 +4,7 @@
 //!
 //! They are only in memory, so reports about a lease that was deleted before a restart do not count.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +14,17 @@ use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 use runtime_kit::tables::shrink_if_sparse;
 
+use crate::allocator::{Counts, NamespaceQueues};
 use crate::binding_log::BindingLog;
 use crate::objects::lease::binding::{Binding, MAX_REPORT_DELAY};
 
-/// The most bindings that are remembered. If there are more, the oldest are forgotten early. Those that ended in an exchange
-/// do not count, because the allocator limits their rate.
+/// The most bindings that are remembered. If there are more, the namespace with the most loses its oldest. Those that ended
+/// in an exchange do not count, because the allocator limits their rate.
 const MAX_BINDINGS: usize = 20_000;
+/// The bytes of a binding in all tables, without the texts whose length a user chooses.
+const BINDING_BYTES: usize = 850;
+/// The bytes of its latest bindings that a namespace keeps, however full its share of memory is.
+const KEPT_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 pub struct PastBindings {
@@ -36,14 +41,15 @@ struct Bindings {
     by_id: HashMap<BindingId, Box<Binding>>,
     /// The last binding by namespace and name of the lease.
     by_lease: HashMap<(Arc<str>, Arc<str>), BindingId>,
-    oldest_first: VecDeque<Added>,
+    oldest_first: NamespaceQueues<Added>,
     /// The number of bindings in `oldest_first` that ended in an exchange.
     exchanged: usize,
+    /// The bytes of the bindings, by namespace.
+    memory: Counts,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Added {
-    at: Duration,
     id: BindingId,
     is_exchanged: bool,
 }
@@ -82,20 +88,33 @@ impl PastBindings {
         binding.ended_at.get_or_insert(now);
         let id = (Arc::clone(&binding.proxy_uid), binding.token);
         let lease = lease_name(&binding);
+        let namespace = Arc::clone(&binding.lease.namespace);
         let mut bindings = self.bindings.lock();
         bindings.by_lease.insert(lease, id.clone());
-        let earlier = bindings.by_id.insert(id.clone(), Box::new(binding));
-        if earlier.is_none() {
-            bindings.oldest_first.push_back(Added {
-                at: now,
-                id,
-                is_exchanged,
-            });
-            if is_exchanged {
-                bindings.exchanged += 1;
-            }
+        // The write that was to end the binding may have failed, so a later call has the true end.
+        if let Some(known) = bindings.by_id.get_mut(&id) {
+            known.ended_at = binding.ended_at;
+            return;
         }
-        bindings.forget_old(now);
+        bindings.memory.add(&namespace, memory(&binding));
+        bindings.by_id.insert(id.clone(), Box::new(binding));
+        let added = Added { id, is_exchanged };
+        bindings.oldest_first.insert(&namespace, (now, added));
+        bindings.exchanged += usize::from(is_exchanged);
+        bindings.forget_surplus();
+    }
+
+    /// The bytes of a namespace's bindings that [`Self::free`] can free.
+    pub(crate) fn spare_memory(&self, namespace: &str) -> usize {
+        let bytes = self.bindings.lock().memory.get(Some(namespace));
+        bytes.saturating_sub(KEPT_BYTES)
+    }
+
+    /// Forgets the oldest bindings of a namespace, until `bytes` are free or only [`KEPT_BYTES`] remain.
+    pub(crate) fn free(&self, namespace: &str, bytes: usize) {
+        let mut bindings = self.bindings.lock();
+        let wanted = bindings.memory.get(Some(namespace)).saturating_sub(bytes);
+        bindings.shrink(namespace, wanted.max(KEPT_BYTES));
     }
 
     /// A past binding of a lease with this name: the one that `named` names, or the last one.
@@ -121,10 +140,7 @@ impl PastBindings {
 
     /// Forgets the bindings of a deleted namespace, so that the next one cannot report on them.
     pub(crate) fn forget_namespace(&self, namespace: &str) {
-        let is_other = |name: &str| name != namespace;
-        let mut bindings = self.bindings.lock();
-        bindings.by_id.retain(|_, it| is_other(&it.lease.namespace));
-        bindings.by_lease.retain(|(name, _), _| is_other(name));
+        self.bindings.lock().shrink(namespace, 0);
     }
 
     /// Frees old bindings also while no lease is deleted. Runs for ever.
@@ -135,36 +151,64 @@ impl PastBindings {
             bindings.forget_old(self.clock.elapsed());
             shrink_if_sparse(&mut bindings.by_id);
             shrink_if_sparse(&mut bindings.by_lease);
-            bindings.oldest_first.shrink_to_fit();
         }
     }
 }
 
 impl Bindings {
-    fn must_forget_oldest(&self, now: Duration) -> bool {
-        let is_outdated = |oldest: &Added| oldest.at + MAX_REPORT_DELAY < now;
-        self.oldest_first.front().is_some_and(is_outdated)
-            || self.oldest_first.len() > MAX_BINDINGS + self.exchanged
-    }
-
     fn forget_old(&mut self, now: Duration) {
-        while self.must_forget_oldest(now)
-            && let Some(Added {
-                id, is_exchanged, ..
-            }) = self.oldest_first.pop_front()
-        {
-            if is_exchanged {
-                self.exchanged -= 1;
-            }
-            let Some(binding) = self.by_id.remove(&id) else {
-                continue;
-            };
-            let lease = lease_name(&binding);
-            if self.by_lease.get(&lease) == Some(&id) {
-                self.by_lease.remove(&lease);
-            }
+        let Some(too_old) = now.checked_sub(MAX_REPORT_DELAY + Duration::from_nanos(1)) else {
+            return;
+        };
+        let old: Vec<_> = self.oldest_first.until(too_old).cloned().collect();
+        for entry in old {
+            self.forget(&entry);
         }
     }
+
+    /// Forgets the oldest bindings of a namespace, until the others take at most `bytes`.
+    fn shrink(&mut self, namespace: &str, bytes: usize) {
+        while self.memory.get(Some(namespace)) > bytes {
+            let Some(oldest) = self.oldest_first.of(namespace).next().cloned() else {
+                return;
+            };
+            self.forget(&oldest);
+        }
+    }
+
+    /// Forgets the bindings beyond [`MAX_BINDINGS`].
+    fn forget_surplus(&mut self) {
+        while self.oldest_first.len() > MAX_BINDINGS + self.exchanged {
+            let Some(oldest) = self.oldest_first.longest().next().cloned() else {
+                return;
+            };
+            self.forget(&oldest);
+        }
+    }
+
+    /// Takes the binding of an entry in `oldest_first` out of all tables.
+    fn forget(&mut self, entry: &(Duration, Added)) {
+        let (_, Added { id, is_exchanged }) = entry;
+        let Some(binding) = self.by_id.remove(id) else {
+            return;
+        };
+        let namespace = &binding.lease.namespace;
+        self.oldest_first.remove(namespace, entry);
+        self.exchanged -= usize::from(*is_exchanged);
+        self.memory.subtract(namespace, memory(&binding));
+        let lease = lease_name(&binding);
+        if self.by_lease.get(&lease) == Some(id) {
+            self.by_lease.remove(&lease);
+        }
+    }
+}
+
+/// The estimated memory of a remembered binding, in bytes.
+fn memory(binding: &Binding) -> usize {
+    let host = binding.host.as_deref().map_or(0, str::len);
+    let session = binding.session.as_ref().map_or(0, |key| key.text_bytes());
+    let names = binding.lease.name.len() + binding.holder.len() + binding.target.len();
+    BINDING_BYTES + names + host + session
 }
 
 fn lease_name(binding: &Binding) -> (Arc<str>, Arc<str>) {

@@ -20,6 +20,7 @@ mod tests;
 
 pub(crate) use self::engine::decision::Decision;
 pub use self::engine::grants::Slot;
+pub use self::engine::memory::NamespaceMemory;
 pub use self::engine::proxies::is_new_success;
 pub use self::engine::rotation::Move;
 pub use self::engine::{demand, proxy_snapshot, session_choice};
@@ -34,8 +35,10 @@ pub use self::limits::{
     ban_history, closed_pools, cooldowns, host_records, quotas, sessions, sites,
 };
 pub(crate) use self::limits::{ban_record, recent_requests};
+pub(crate) use self::model::counts::Counts;
 pub(crate) use self::model::denial::Exclusion;
 pub use self::model::denial::{Denial, ProxyVerdict};
+pub(crate) use self::model::namespace_queues::NamespaceQueues;
 pub use self::model::{
     constraints, disposition, grants_record, lease, pool_info, proxy_auth, proxy_info, token_floors,
 };

@@ -13,22 +13,26 @@ const BATCH_SIZE: usize = 256;
 impl ControllerContext {
     pub(super) async fn delete_ended_leases(self) {
         loop {
-            let due = self.ended_leases.take_due(BATCH_SIZE).await;
+            let due = self.ended_leases.due(BATCH_SIZE).await;
             self.for_each(due, |context, key| async move {
                 if let Err(error) = context.delete_ended_lease(&key).await {
-                    context.ended_leases.add(key);
+                    context.ended_leases.postpone(key);
                     context.back_off("deleting an ended lease", &error).await;
-                } else {
-                    // The lease is gone or terminating, so it leaves the count of ended leases that finalizers will
-                    // keep after their deletion.
-                    context.ended_leases.set_kept(&key, false);
                 }
             })
             .await;
         }
     }
 
-    async fn delete_ended_lease(&self, key: &LeaseKey) -> Result<(), ApiError> {
+    pub(super) async fn delete_ended_lease(&self, key: &LeaseKey) -> Result<(), ApiError> {
+        self.delete_if_ended(key).await?;
+        // The lease is gone or terminating, so it also leaves the count of ended leases that
+        // finalizers will keep after their deletion.
+        self.ended_leases.remove(key);
+        Ok(())
+    }
+
+    async fn delete_if_ended(&self, key: &LeaseKey) -> Result<(), ApiError> {
         loop {
             let lease = self.read_lease(key).await?.filter(status::has_ended);
             let Some(lease) = lease else {

@@ -16,6 +16,7 @@ mod lease_conditions;
 mod lease_expiry;
 mod lease_retention;
 mod lost_access;
+mod memory_share;
 mod namespaces;
 mod proxy_credentials;
 mod proxy_endpoints;
@@ -42,6 +43,7 @@ use runtime_kit::tasks::Spawner;
 use tokio::sync::Notify;
 
 use self::cluster_heartbeat::ClusterHeartbeat;
+use self::memory_share::RoomLock;
 use self::proxy_credentials::CredentialReads;
 use crate::access::HolderAccess;
 use crate::allocator::Allocator;
@@ -74,6 +76,7 @@ pub struct ControllerContext {
     pub lookup: Arc<dyn ClusterLookup>,
     pub credential_reads: Arc<CredentialReads>,
     pub heartbeat: Arc<ClusterHeartbeat>,
+    pub room_lock: Arc<RoomLock>,
     pub namespaces: Arc<Namespaces>,
     /// Held while `ProxySite` objects are written, so that none returns after its namespace has ended.
     pub site_writes: Arc<tokio::sync::Mutex<()>>,

@@ -182,7 +182,11 @@ impl ControllerContext {
 
     /// Creates, updates or deletes one `ProxySite`. `state` is `None` if the site has no limit any more. Returns
     /// `false` if the object was changed meanwhile.
-    async fn write_site(&self, key: &SiteKey, state: Option<&SiteState>) -> Result<bool, ApiError> {
+    pub(super) async fn write_site(
+        &self,
+        key: &SiteKey,
+        state: Option<&SiteState>,
+    ) -> Result<bool, ApiError> {
         let sites = &self.collections.sites;
         let name = site::name_of(&key.domain);
         let stored = sites.get_latest(&key.namespace, &name).await?;

@@ -11,6 +11,8 @@
 //! 4. Add it to the roles in `config/rbac/lease-apiserver.yaml`.
 
 pub mod leasedemands;
+mod memory_share;
+mod metadata_size;
 pub mod proxycooldowns;
 pub mod proxyleases;
 pub mod proxymetrics;
@@ -96,11 +98,7 @@ pub fn serve(
     leases: Resource<ProxyLease>,
     computed: ComputedResources,
 ) -> ApiServiceBuilder {
-    let ControllerContext {
-        collections,
-        allocator,
-        ..
-    } = context;
+    let collections = &context.collections;
     let endpoints =
         Resource::new(collections.endpoints.clone()).unstored_changes(Arc::new(context.clone()));
     server
@@ -112,12 +110,6 @@ pub fn serve(
         .computed_resource(computed.pool_usages)
         .resource(leases)
         .resource(endpoints)
-        .resource(proxycooldowns::resource(
-            collections.cooldowns.clone(),
-            allocator.clone(),
-        ))
-        .resource(proxysites::resource(
-            collections.sites.clone(),
-            allocator.clone(),
-        ))
+        .resource(proxycooldowns::resource(context))
+        .resource(proxysites::resource(context))
 }

@@ -13,6 +13,7 @@
 
 mod totals;
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,8 @@ use crate::objects::lease::binding::{Binding, MAX_REPORT_DELAY};
 
 /// The most senders in a snapshot, so that it fits into one write. The last sender of each binding is stored in any case.
 const MAX_STORED_SENDERS: usize = 4096;
+/// The most senders of ended bindings. It exceeds the number of past bindings that reports can name.
+const MAX_ENDED_SENDERS: usize = 100_000;
 
 /// A hash of a binding or of a sender. It is stored, so it must be the same in every version.
 type Id = u64;
@@ -276,9 +279,23 @@ impl Ledger {
             self.ended
                 .insert(binding.id, EndedTotals::new(binding.senders, now));
         }
-        self.ended.retain(|_, ended| ended.kept_until >= now);
+        let kept_from = self.end_of_surplus().unwrap_or_default().max(now);
+        self.ended.retain(|_, ended| ended.kept_until >= kept_from);
         shrink_if_sparse(&mut self.open);
         shrink_if_sparse(&mut self.ended);
+    }
+
+    /// The `kept_until` from which the ended bindings are within [`MAX_ENDED_SENDERS`]. It is `None`
+    /// if all of them are.
+    fn end_of_surplus(&self) -> Option<Duration> {
+        let mut latest_first: Vec<_> = self.ended.values().collect();
+        latest_first.sort_unstable_by_key(|ended| Reverse(ended.kept_until));
+        let mut senders = 0;
+        let first_surplus = latest_first.into_iter().find(|ended| {
+            senders += ended.senders.len();
+            senders > MAX_ENDED_SENDERS
+        });
+        first_surplus.map(|ended| ended.kept_until + Duration::from_nanos(1))
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -18,6 +18,7 @@ mod failures;
 mod giving_way;
 pub(super) mod grants;
 mod leases;
+pub(super) mod memory;
 mod moved_cooldowns;
 mod namespaces;
 mod owner_bans;
@@ -145,6 +146,7 @@ impl State {
     pub(crate) fn new(limits: LeaseLimits) -> Self {
         Self {
             quotas: Quotas::new(limits),
+            ban_history: BanHistory::new(limits),
             ..Self::default()
         }
     }

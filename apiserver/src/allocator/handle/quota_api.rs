@@ -1,4 +1,4 @@
-//! The allocator's methods for the limits on the leases of a namespace or pod.
+//! The allocator's methods for the limits on the leases of a namespace or pod, and on the memory of a namespace.
 
 use std::sync::Arc;
 
@@ -8,13 +8,31 @@ use runtime_kit::watch::CompleteList;
 
 use super::Allocator;
 use super::shared_state::SharedState;
+use crate::allocator::engine::memory::NamespaceMemory;
 use crate::allocator::limits::quotas::{ExceededQuota, QuotaKey};
+use crate::allocator::limits::sites::SiteKey;
 use crate::allocator::model::lease::{LeaseKey, NewLease};
 
 impl Allocator {
     /// The quota because of which [`Allocator::grant`] would refuse the lease, even if a proxy is free.
     pub fn exceeded_quota(&self, lease: &NewLease) -> Option<ExceededQuota> {
         self.0.read().exceeded_quota(lease)
+    }
+
+    pub fn memory(&self, namespace: &str) -> NamespaceMemory {
+        self.0.read().memory(namespace)
+    }
+
+    /// Whether [`Self::forget_least_used`] would find a session or a site.
+    pub(crate) fn can_forget(&self, namespace: &str) -> bool {
+        self.0.read().can_forget(namespace)
+    }
+
+    /// Frees about `bytes` of the sessions and learned sites that a namespace has used least
+    /// recently. The caller must delete or update the objects of the returned sites.
+    pub(crate) fn forget_least_used(&self, namespace: &str, bytes: usize) -> Vec<SiteKey> {
+        self.0
+            .update(|state| state.forget_least_used(namespace, bytes))
     }
 
     /// Sets the limit of a `ResourceQuota`; `None` if it has none for leases, or was deleted.

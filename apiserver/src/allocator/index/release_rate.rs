@@ -29,6 +29,11 @@ struct ReleaseRate {
 }
 
 impl ReleaseRates {
+    /// The number of rates.
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub(crate) fn count_release(&mut self, target: Option<Arc<str>>, now: Duration) {
         if self.0.len() > MAX_TARGETS {
             self.0.clear();

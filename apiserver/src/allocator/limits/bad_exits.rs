@@ -29,6 +29,8 @@ const BAD_IN_A_ROW: usize = 3;
 const MAX_WORKING_EXITS: usize = 16;
 /// The most bad exits of a namespace, over all its sites. Beyond it, those that expire soonest are forgotten early.
 const MAX_BAD_EXITS: usize = 50_000;
+/// The number of bad exits that take as much memory as the entry of a site. Each site counts as such.
+const EXITS_PER_SITE: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BadResult {
@@ -237,9 +239,10 @@ impl BadExits {
 
     /// An exit that should be forgotten, because its result is old or its namespace has too many.
     pub(crate) fn first_outdated(&self, namespace: &str, now: Duration) -> Option<ExitKey> {
-        let by_end = &self.namespaces.get(namespace)?.by_end;
+        let NamespaceExits { sites, by_end } = self.namespaces.get(namespace)?;
         let (end, key) = by_end.first()?;
-        (*end <= now || by_end.len() > MAX_BAD_EXITS).then(|| key.clone())
+        let size = by_end.len() + sites.len() * EXITS_PER_SITE;
+        (*end <= now || size > MAX_BAD_EXITS).then(|| key.clone())
     }
 
     pub(crate) fn of_namespace(&self, namespace: &str) -> Vec<ExitKey> {

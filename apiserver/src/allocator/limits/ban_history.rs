@@ -17,10 +17,14 @@ use std::time::Duration;
 use crawl_api::pace::MAX_PAUSE;
 use serde::{Deserialize, Serialize};
 
+use super::quotas::LeaseLimits;
+use crate::allocator::model::namespace_queues::NamespaceQueues;
+
 /// How long the bans of an exit are remembered after its cooldown.
 const MEMORY: Duration = Duration::from_hours(24);
-/// The most exits whose bans are remembered. Beyond it, those whose cooldown ended first are forgotten.
-const MAX_EXITS: usize = 100_000;
+/// The most pairs of an exit and a site whose bans are remembered for a namespace with the default
+/// quota. Beyond it, those whose cooldown ended first are forgotten.
+const MAX_EXITS: usize = 20_000;
 
 /// No cooldown after a ban lasts longer.
 pub const LONGEST_COOLDOWN: Duration = Duration::from_hours(24);
@@ -62,9 +66,10 @@ pub(crate) struct HistoryKey {
 #[derive(Debug, Default)]
 pub(crate) struct BanHistory {
     pub(crate) times: BanTimes,
+    limits: LeaseLimits,
     exits: HashMap<HistoryKey, Refusals>,
     /// By the time at which they are forgotten.
-    by_end: BTreeSet<(Duration, HistoryKey)>,
+    by_end: NamespaceQueues<HistoryKey>,
     /// The histories whose stored record is outdated.
     changed: BTreeSet<HistoryKey>,
 }
@@ -129,6 +134,13 @@ impl Refusals {
 }
 
 impl BanHistory {
+    pub(crate) fn new(limits: LeaseLimits) -> Self {
+        Self {
+            limits,
+            ..Self::default()
+        }
+    }
+
     /// Whether a refusal was counted already. `used_until` is when its lease gave the exit up, or now.
     pub(crate) fn is_repeated(
         &self,
@@ -155,6 +167,7 @@ impl BanHistory {
         random: f64,
     ) -> (u32, Duration) {
         self.forget_old(now);
+        self.forget_surplus(&key.namespace);
         let level = self.get(&key).streak(kind).level + 1;
         let cooldown_end = now + kind.cooldown(self.times, level, random).max(retry_after);
         self.set(key, kind, level, cooldown_end);
@@ -275,7 +288,8 @@ impl BanHistory {
     }
 
     fn insert(&mut self, key: HistoryKey, refusals: Refusals) {
-        self.by_end.insert((refusals.forgotten_at, key.clone()));
+        self.by_end
+            .insert(&key.namespace, (refusals.forgotten_at, key.clone()));
         self.exits.insert(key, refusals);
     }
 
@@ -298,8 +312,8 @@ impl BanHistory {
     }
 
     pub(crate) fn of_namespace(&self, namespace: &str) -> Vec<HistoryKey> {
-        let keys = self.exits.keys().filter(|key| *key.namespace == *namespace);
-        keys.cloned().collect()
+        let entries = self.by_end.of(namespace);
+        entries.map(|(_, key)| key.clone()).collect()
     }
 
     /// Forgets the history of an exit, so that its stored record is deleted too.
@@ -311,14 +325,23 @@ impl BanHistory {
 
     fn remove(&mut self, key: &HistoryKey) -> Option<Refusals> {
         let refusals = self.exits.remove(key)?;
-        self.by_end.remove(&(refusals.forgotten_at, key.clone()));
+        self.by_end
+            .remove(&key.namespace, &(refusals.forgotten_at, key.clone()));
         Some(refusals)
     }
 
     fn forget_old(&mut self, now: Duration) {
-        while let Some((forgotten_at, key)) = self.by_end.first().cloned()
-            && (forgotten_at <= now || self.exits.len() > MAX_EXITS)
-        {
+        let old: Vec<_> = self.by_end.until(now).cloned().collect();
+        for (_, key) in old {
+            self.forget(&key);
+        }
+    }
+
+    fn forget_surplus(&mut self, namespace: &str) {
+        let max = self.limits.scale(MAX_EXITS);
+        let surplus = self.by_end.len_of(namespace).saturating_sub(max);
+        let oldest: Vec<_> = self.by_end.of(namespace).take(surplus).cloned().collect();
+        for (_, key) in oldest {
             self.forget(&key);
         }
     }

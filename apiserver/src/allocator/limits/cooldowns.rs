@@ -10,10 +10,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use runtime_kit::tables::shrink_if_sparse;
 use sha2::{Digest, Sha256};
 
 use super::ban_history::BanKind;
-use crate::allocator::model::counts::{Counts, NestedCounts};
+use crate::allocator::model::counts::{Change, Counts, NestedCounts};
 
 /// [`Cooldown::target`] of a cooldown that applies to all targets.
 pub const ALL_TARGETS: &str = "";
@@ -82,6 +83,20 @@ pub(crate) struct Cooldowns {
     by_end: BTreeSet<(Duration, CooldownKey)>,
     /// Targets of the cooldowns that are not shared, by namespace.
     unshared: NestedCounts,
+    /// The numbers of [`CooldownCounts`], by namespace.
+    caused: Counts,
+    reported_to_others: Counts,
+    reported_by_others: Counts,
+}
+
+/// The numbers of cooldowns that concern a namespace.
+pub(crate) struct CooldownCounts {
+    /// Those that it has created or reported, in whichever namespace.
+    pub(crate) caused: usize,
+    /// Those that it has reported, and whose objects are in other namespaces.
+    pub(crate) reported_to_others: usize,
+    /// Those whose objects it has, and that other namespaces have reported.
+    pub(crate) reported_by_others: usize,
 }
 
 impl CooldownKey {
@@ -131,8 +146,27 @@ impl Cooldowns {
         self.by_key.len()
     }
 
+    pub(crate) fn counts(&self, namespace: &str) -> CooldownCounts {
+        CooldownCounts {
+            caused: self.caused.get(Some(namespace)),
+            reported_to_others: self.reported_to_others.get(Some(namespace)),
+            reported_by_others: self.reported_by_others.get(Some(namespace)),
+        }
+    }
+
+    fn count(&mut self, cooldown: &Cooldown, change: Change) {
+        let namespace = &cooldown.key.namespace;
+        let cause = cooldown.reporter.as_ref().unwrap_or(namespace);
+        change(&mut self.caused, cause, 1);
+        if cause != namespace {
+            change(&mut self.reported_to_others, cause, 1);
+            change(&mut self.reported_by_others, namespace, 1);
+        }
+    }
+
     /// Adds a cooldown. The caller must first remove an earlier one with the same key.
     pub(crate) fn insert(&mut self, cooldown: Cooldown) {
+        self.count(&cooldown, Counts::add);
         let Cooldown {
             key, exit, target, ..
         } = &cooldown;
@@ -145,13 +179,16 @@ impl Cooldowns {
             .entry(Arc::clone(exit))
             .or_default()
             .entry(Arc::clone(target))
-            .or_default()
+            // Most have one cooldown, and `push` alone would make room for four.
+            .or_insert_with(|| Vec::with_capacity(1))
             .push(cooldown.clone());
         self.by_key.insert(key.clone(), cooldown);
     }
 
     pub(crate) fn remove(&mut self, key: &CooldownKey) -> Option<Cooldown> {
         let cooldown = self.by_key.remove(key)?;
+        shrink_if_sparse(&mut self.by_key);
+        self.count(&cooldown, Counts::subtract);
         self.by_end.remove(&(cooldown.ends_at, key.clone()));
         if !cooldown.shared {
             self.unshared.change(&key.namespace, |targets| {

@@ -74,6 +74,8 @@ impl Record {
                     self.last_success = None;
                 }
                 self.forget_failure(failure.owner);
+                // `push` alone would make room for four.
+                self.failures.reserve_exact(1);
                 self.failures.push(LastFailure {
                     failure,
                     proxy_uid,

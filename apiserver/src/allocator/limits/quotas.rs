@@ -23,6 +23,9 @@ pub const QUOTA_RESOURCE: &str = "count/proxyleases.leases.crawl.example.com";
 /// free proxies, and building one blocks all other leases.
 pub const MAX_WAITING_SELECTORS: usize = 64;
 
+/// The bytes of the server's memory that a namespace may use with the default quota.
+const MEMORY_SHARE: usize = 64 << 20;
+
 /// The divisor for the part of each quota that extra leases leave to others: 8 leaves an eighth. An *extra* lease is
 /// one that a crawler holds beyond the number that it needs.
 const EXTRA_LEASE_MARGIN_DIVISOR: usize = 8;
@@ -40,6 +43,14 @@ impl Default for LeaseLimits {
             per_namespace: 1000,
             per_pod: 64,
         }
+    }
+}
+
+impl LeaseLimits {
+    /// Scales a namespace's limit for the default quota to a higher quota. A lower one keeps it.
+    pub(crate) fn scale(self, limit: usize) -> usize {
+        let default = Self::default().per_namespace;
+        limit.max(limit.saturating_mul(self.per_namespace) / default)
     }
 }
 
@@ -111,6 +122,10 @@ impl Quotas {
             limits,
             by_namespace: HashMap::new(),
         }
+    }
+
+    pub(crate) fn memory_share(&self) -> usize {
+        self.limits.scale(MEMORY_SHARE)
     }
 
     /// The first limit that another lease would exceed. Its namespace has `used` leases, and its pod `used_by_pod`.

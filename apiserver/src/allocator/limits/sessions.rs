@@ -12,10 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use runtime_kit::tables::shrink_if_sparse;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::allocator::model::constraints::SessionKey;
+use crate::allocator::model::counts::Counts;
 use crate::allocator::model::record_op::RecordOp;
 
 pub const KEY_PREFIX: &str = "/internal/sessions/";
@@ -23,6 +25,10 @@ pub const KEY_PREFIX: &str = "/internal/sessions/";
 pub(crate) const MAX_SESSIONS: usize = 10_000;
 /// The most targets of a session. Beyond it, the first is forgotten.
 const MAX_TARGETS: usize = 16;
+/// The bytes of a session in all tables, without its key and its targets.
+const SESSION_BYTES: usize = 800;
+/// The bytes with which one target of a session is counted for its exit, without the target's name.
+const TARGET_BYTES: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -70,6 +76,8 @@ pub(crate) struct Sessions {
     by_end: HashMap<Arc<str>, BTreeSet<(Duration, Arc<SessionKey>)>>,
     /// Records that a controller must write.
     outdated: BTreeSet<Arc<SessionKey>>,
+    /// The bytes of the records, by namespace.
+    memory: Counts,
 }
 
 #[derive(Debug, Default)]
@@ -98,6 +106,12 @@ impl SessionRecord {
         serde_json::to_vec(self)
             .expect("a session has a JSON form")
             .into()
+    }
+
+    /// The estimated memory of the session, in bytes.
+    fn memory(&self) -> usize {
+        let targets = self.targets.iter().map(|it| TARGET_BYTES + it.len());
+        SESSION_BYTES + self.session.text_bytes() + targets.sum::<usize>()
     }
 
     pub(crate) fn add_target(&mut self, target: &Arc<str>) {
@@ -145,6 +159,12 @@ impl Sessions {
     pub(crate) fn set(&mut self, key: &Arc<SessionKey>, record: Option<SessionRecord>) {
         let session = self.by_key.entry(Arc::clone(key)).or_default();
         if session.record != record {
+            if let Some(old) = &session.record {
+                self.memory.subtract(&key.namespace, old.memory());
+            }
+            if let Some(record) = &record {
+                self.memory.add(&key.namespace, record.memory());
+            }
             session.record = record;
             session.is_changed = true;
         }
@@ -182,6 +202,26 @@ impl Sessions {
         keys.cloned().collect()
     }
 
+    /// The estimated memory of a namespace's sessions, in bytes.
+    pub(crate) fn memory(&self, namespace: &str) -> usize {
+        self.memory.get(Some(namespace))
+    }
+
+    /// The sessions of a namespace, each with the time of its last use and its bytes.
+    pub(crate) fn last_uses(
+        &self,
+        namespace: &str,
+    ) -> impl Iterator<Item = (Duration, Arc<SessionKey>, usize)> {
+        self.by_key
+            .iter()
+            .filter(move |(key, _)| *key.namespace == *namespace)
+            .filter_map(|(key, session)| {
+                let record = session.record.as_ref()?;
+                let used_at = session.ends_at.saturating_sub(record.ttl);
+                Some((used_at, Arc::clone(key), record.memory()))
+            })
+    }
+
     /// Sessions whose time is up.
     pub(crate) fn ended(&self, now: Duration) -> Vec<Arc<SessionKey>> {
         self.by_end
@@ -215,6 +255,7 @@ impl Sessions {
     /// Adds a record that was read at start.
     pub(crate) fn restore(&mut self, record: SessionRecord, now: Duration) {
         let key = Arc::clone(&record.session);
+        self.memory.add(&key.namespace, record.memory());
         let session = Session {
             record: Some(record),
             ..Session::default()
@@ -250,6 +291,7 @@ impl Sessions {
             self.outdated.insert(Arc::clone(key));
         } else if session.record.is_none() {
             self.by_key.remove(key);
+            shrink_if_sparse(&mut self.by_key);
         }
     }
 

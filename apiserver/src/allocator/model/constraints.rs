@@ -87,6 +87,18 @@ pub struct SessionKey {
     pub name: Arc<str>,
 }
 
+impl SessionKey {
+    /// The bytes of the texts whose length a user chooses.
+    pub(crate) fn text_bytes(&self) -> usize {
+        let candidates = match &self.candidates {
+            Candidates::Pool(pool) => pool.name.len(),
+            Candidates::Namespace(_) => 0,
+            Candidates::Labels { selector, .. } => selector.len(),
+        };
+        self.name.len() + candidates
+    }
+}
+
 /// The proxies that a lease chooses from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

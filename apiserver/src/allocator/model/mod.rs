@@ -6,6 +6,7 @@ pub(super) mod denial;
 pub mod disposition;
 pub mod grants_record;
 pub mod lease;
+pub(crate) mod namespace_queues;
 pub mod pool_info;
 pub mod proxy_auth;
 pub mod proxy_info;

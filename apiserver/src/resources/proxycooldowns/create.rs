@@ -14,7 +14,7 @@ use super::CooldownStrategy;
 use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey};
 use crate::objects::cooldown_fields;
 use crate::objects::target_domain;
-use crate::resources::references;
+use crate::resources::{memory_share, metadata_size, references};
 
 /// The most cooldowns in a namespace.
 const MAX_COOLDOWNS: usize = 20_000;
@@ -46,6 +46,10 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
             *name = Some(key.name.to_string());
         }
         Ok(())
+    }
+
+    fn validate_size(&self, cooldown: &ProxyCooldown) -> Vec<FieldError> {
+        metadata_size::validate(&cooldown.metadata, None)
     }
 
     fn validate(&self, ctx: &RequestCtx, cooldown: &ProxyCooldown) -> Vec<FieldError> {
@@ -102,6 +106,7 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
         }
         let cooldown = cooldown_fields::cooldown(&object, &*ctx.clock);
         self.check_limits(&cooldown)?;
+        memory_share::check_create(&self.context, ctx, &object).await?;
         if let Some(uid) = &object.spec.proxy_uid
             && self.allocator.proxy(uid).is_none()
         {

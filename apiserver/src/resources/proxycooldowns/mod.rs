@@ -14,19 +14,20 @@ use aggregated_api::registry::{Collection, Resource, TxnExtras, Written};
 use crawl_api::cooldown::ProxyCooldown;
 
 use crate::allocator::Allocator;
+use crate::controllers::ControllerContext;
 
 /// Implements the verbs of `proxycooldowns`. aggregated-api calls it for each request.
 struct CooldownStrategy {
+    context: ControllerContext,
     allocator: Allocator,
     cooldowns: Collection<ProxyCooldown>,
 }
 
-pub fn resource(
-    cooldowns: Collection<ProxyCooldown>,
-    allocator: Allocator,
-) -> Resource<ProxyCooldown> {
+pub fn resource(context: &ControllerContext) -> Resource<ProxyCooldown> {
+    let cooldowns = context.collections.cooldowns.clone();
     let strategy = Arc::new(CooldownStrategy {
-        allocator,
+        context: context.clone(),
+        allocator: context.allocator.clone(),
         cooldowns: cooldowns.clone(),
     });
     Resource::new(cooldowns)

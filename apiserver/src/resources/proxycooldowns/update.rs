@@ -14,6 +14,7 @@ use super::CooldownStrategy;
 use crate::allocator::Allocator;
 use crate::allocator::cooldowns::CooldownKey;
 use crate::objects::cooldown_fields;
+use crate::resources::{memory_share, metadata_size};
 
 #[async_trait]
 impl UpdateStrategy<ProxyCooldown> for CooldownStrategy {
@@ -34,6 +35,10 @@ impl UpdateStrategy<ProxyCooldown> for CooldownStrategy {
     ) -> Result<(), ApiError> {
         cooldown_fields::prepare(new);
         Ok(())
+    }
+
+    fn validate_size(&self, new: &ProxyCooldown, old: &ProxyCooldown) -> Vec<FieldError> {
+        metadata_size::validate(&new.metadata, Some(&old.metadata))
     }
 
     fn validate(
@@ -81,6 +86,7 @@ impl UpdateStrategy<ProxyCooldown> for CooldownStrategy {
         new: &ProxyCooldown,
         old: &ProxyCooldown,
     ) -> Result<TxnExtras, ApiError> {
+        memory_share::check_update(&self.context, ctx, new, old).await?;
         let has_new_end = new.spec.until != old.spec.until && cooldown_fields::is_in_force(old);
         let cooldown = cooldown_fields::cooldown(new, &*ctx.clock);
         if has_new_end && self.allocator.cooldown(&cooldown.key).is_none() {

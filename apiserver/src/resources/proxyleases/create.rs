@@ -90,8 +90,8 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         status::set_pending(lease, holder, ctx.now);
     }
 
-    /// Decides what the create writes. `existing` is the stored lease of the same name. Permissions, owners and the
-    /// space in the store are checked before a slot is taken.
+    /// Decides what the create writes. `existing` is the stored lease of the same name. Permissions, owners, and the
+    /// space in the store and in memory are checked before a slot is taken.
     async fn plan(
         &self,
         ctx: &RequestCtx,
@@ -108,6 +108,7 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         let constraints = self.constraints(ctx, &mut lease).await?;
         let holder = self.assign_holder(&ctx.user, &mut lease).await?;
         self.space.check().await?;
+        self.check_memory(ctx, &lease).await?;
         if ctx.dry_run {
             return self.preview(ctx, lease, &constraints, holder).await;
         }

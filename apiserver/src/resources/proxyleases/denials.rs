@@ -11,6 +11,7 @@ use super::LeaseStrategy;
 use crate::allocator::Denial;
 use crate::allocator::constraints::LeaseConstraints;
 use crate::allocator::quotas::ExceededQuota;
+use crate::resources::memory_share;
 
 /// `Retry-After` while the custom resources are not installed.
 const RETRY_NOT_INSTALLED_SECONDS: u32 = 10;
@@ -52,6 +53,20 @@ impl LeaseStrategy {
             // These errors get no cause. It would tell clients to release a lease, which does not help with these quotas.
             ExceededQuota::Finalizers { .. } | ExceededQuota::Selectors => error,
         }
+    }
+
+    /// Fails if the namespace's share of memory has no room for another lease.
+    pub(super) async fn check_memory(
+        &self,
+        ctx: &RequestCtx,
+        lease: &ProxyLease,
+    ) -> Result<(), ApiError> {
+        let checked = memory_share::check_create(&self.context, ctx, lease).await;
+        checked.inspect_err(|error| {
+            if error.code() == StatusCode::FORBIDDEN {
+                self.count_denial(ctx, denial::QUOTA_EXCEEDED);
+            }
+        })
     }
 
     /// The error for a lease for which the allocator has found no proxy.

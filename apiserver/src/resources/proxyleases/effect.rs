@@ -74,6 +74,7 @@ impl LeaseStrategy {
 
         let site = Arc::clone(report.target.as_ref().unwrap_or(&binding.target));
         if progress.stage == Stage::New {
+            self.make_room_for_report(&binding.lease.namespace).await;
             let (effect, pace) = self.evaluate(ctx, report, binding, &site)?;
             progress.effect = effect;
             status.pace = pace;
@@ -108,6 +109,14 @@ impl LeaseStrategy {
         }
         status.counted = effect.is_accepted;
         Ok(status)
+    }
+
+    /// Frees memory for what a report may teach. The report counts even if there is none to free.
+    async fn make_room_for_report(&self, namespace: &str) {
+        let margin = 0;
+        if let Err(error) = self.context.make_room(namespace, margin).await {
+            tracing::debug!(%error, namespace, "the memory of a namespace cannot be freed");
+        }
     }
 
     /// Counts the running totals that a report carries, if any, and puts their growth into `report.counts`. A repeat
@@ -258,6 +267,14 @@ impl LeaseStrategy {
         ctx: &RequestCtx,
         report: &RefusalReport,
     ) -> Result<bool, ApiError> {
+        if !self.context.has_room_for_cooldown(&report.lease_namespace) {
+            ctx.warn(
+                "the report starts no cooldown, because the namespace has nearly filled its share of \
+                 lease-apiserver's memory: delete leases or cooldowns, or ask an administrator to raise \
+                 --max-leases-per-namespace",
+            );
+            return Ok(false);
+        }
         let Some((cooldown, pending)) = self.allocator.report_refusal(report) else {
             if self.allocator.has_reported_too_many(report) {
                 ctx.warn(format!(

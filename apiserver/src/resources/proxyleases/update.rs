@@ -16,6 +16,7 @@ use crate::allocator::lease::LeaseKey;
 use crate::allocator::quotas::ExceededQuota;
 use crate::ended_leases::{EndedLeases, will_be_kept};
 use crate::objects::lease::{fields, status};
+use crate::resources::memory_share;
 
 #[async_trait]
 impl UpdateStrategy<ProxyLease> for LeaseStrategy {
@@ -69,6 +70,7 @@ impl UpdateStrategy<ProxyLease> for LeaseStrategy {
         self.review_access(ctx, &mut old.clone()).await?;
         let existing = old.metadata.owner_references.as_deref();
         self.check_owners(new, existing.unwrap_or_default()).await?;
+        memory_share::check_update(&self.context, ctx, new, old).await?;
         // The rest is for an ended lease that gets its first finalizer or loses its last. Such leases have a quota.
         let is_kept = will_be_kept(new);
         if !status::has_ended(old) || is_kept == will_be_kept(old) {

@@ -15,8 +15,9 @@ use crawl_api::site::{self, ProxySite, ProxySiteSpec};
 use crawl_api::target;
 use kube::ResourceExt;
 
-use crate::allocator::Allocator;
+use super::{memory_share, metadata_size};
 use crate::allocator::sites::{MAX_LEARNED_SITES, SiteLimits};
+use crate::controllers::ControllerContext;
 use crate::objects::{site_fields, target_domain};
 
 /// The most `ProxySite` objects in a namespace. It is twice the number of sites whose rates the server learns, so that
@@ -28,13 +29,14 @@ const MAX_CEILING: f64 = 1_000_000.0;
 
 /// Implements the verbs of `proxysites`. aggregated-api calls it for each request.
 struct SiteStrategy {
-    allocator: Allocator,
+    context: ControllerContext,
     sites: Collection<ProxySite>,
 }
 
-pub fn resource(sites: Collection<ProxySite>, allocator: Allocator) -> Resource<ProxySite> {
+pub fn resource(context: &ControllerContext) -> Resource<ProxySite> {
+    let sites = context.collections.sites.clone();
     let strategy = Arc::new(SiteStrategy {
-        allocator,
+        context: context.clone(),
         sites: sites.clone(),
     });
     Resource::new(sites)
@@ -50,7 +52,8 @@ impl SiteStrategy {
         if ctx.dry_run {
             return TxnExtras::default();
         }
-        TxnExtras::with_hook(self.allocator.write_site(site_fields::key(site), limits))
+        let key = site_fields::key(site);
+        TxnExtras::with_hook(self.context.allocator.write_site(key, limits))
     }
 }
 
@@ -101,6 +104,10 @@ impl CreateStrategy<ProxySite> for SiteStrategy {
         Ok(())
     }
 
+    fn validate_size(&self, site: &ProxySite) -> Vec<FieldError> {
+        metadata_size::validate(&site.metadata, None)
+    }
+
     fn validate(&self, _: &RequestCtx, site: &ProxySite) -> Vec<FieldError> {
         let mut errors = validate_ceilings(&site.spec);
         errors.extend(validate_name(site));
@@ -126,6 +133,7 @@ impl CreateStrategy<ProxySite> for SiteStrategy {
             let name = object.name_any();
             return Err(ApiError::forbidden(self.sites.resource(), &name, &why));
         }
+        memory_share::check_create(&self.context, ctx, &object).await?;
         let domain = site::domain_of(&object.name_any());
         // Below a public suffix such as `co.uk`, each subdomain is a site of its own.
         let is_public_suffix = domain.parse::<IpAddr>().is_err()
@@ -156,6 +164,10 @@ impl UpdateStrategy<ProxySite> for SiteStrategy {
         Ok(())
     }
 
+    fn validate_size(&self, new: &ProxySite, old: &ProxySite) -> Vec<FieldError> {
+        metadata_size::validate(&new.metadata, Some(&old.metadata))
+    }
+
     fn validate(&self, _: &RequestCtx, new: &ProxySite, _: &ProxySite) -> Vec<FieldError> {
         validate_ceilings(&new.spec)
     }
@@ -164,8 +176,9 @@ impl UpdateStrategy<ProxySite> for SiteStrategy {
         &self,
         ctx: &RequestCtx,
         new: &ProxySite,
-        _: &ProxySite,
+        old: &ProxySite,
     ) -> Result<TxnExtras, ApiError> {
+        memory_share::check_update(&self.context, ctx, new, old).await?;
         Ok(self.extras(ctx, new, Some(site_fields::limits(new))))
     }
 }

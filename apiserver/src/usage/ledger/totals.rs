@@ -109,6 +109,10 @@ impl Totals {
 pub(super) struct Senders(Vec<(Id, Totals)>);
 
 impl Senders {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     /// The senders that have reported last, at most `count` of them.
     pub(super) fn last(&self, count: usize) -> Self {
         Self(self.0[self.0.len().saturating_sub(count)..].to_vec())

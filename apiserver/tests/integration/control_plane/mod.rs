@@ -11,6 +11,7 @@ mod batches;
 mod cooldowns;
 mod demand;
 mod leases;
+mod memory_share;
 mod namespaces;
 mod quotas;
 mod references;

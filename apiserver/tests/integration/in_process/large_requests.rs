@@ -407,13 +407,13 @@ async fn no_verb_decodes_or_builds_too_many_values() {
     }
 }
 
-/// Short labels put the most values into the 16 KiB of a lease's metadata, and an apply repeats each in `managedFields`.
+/// Short annotations put the most values into the 16 KiB of a lease's metadata, and an apply repeats each in `managedFields`.
 #[tokio::test]
-async fn a_lease_with_the_most_labels_can_be_written_back() {
+async fn a_lease_with_the_most_annotations_can_be_written_back() {
     let server = Server::start().await;
     server.proxy_with_exit("p", 10, "203.0.113.7");
     let mut manifest = lease("a", &json!({}));
-    manifest["metadata"]["labels"] = (0..1650).map(|n| (n.to_string(), "")).collect();
+    manifest["metadata"]["annotations"] = (0..1650).map(|n| (n.to_string(), "")).collect();
     let path = format!("{LEASES}/a?fieldManager=test");
     let (code, applied) = server
         .call(&MANAGER, "PATCH", &path, APPLY, Some(&manifest))
@@ -421,8 +421,8 @@ async fn a_lease_with_the_most_labels_can_be_written_back() {
     assert_eq!(code, 201, "{applied}");
 
     let stored = server.read(&format!("{LEASES}/a")).await.unwrap();
-    let owned = &stored["metadata"]["managedFields"][0]["fieldsV1"]["f:metadata"]["f:labels"];
-    assert_eq!(owned.as_object().unwrap().len(), 1650);
+    let owned = &stored["metadata"]["managedFields"][0]["fieldsV1"]["f:metadata"];
+    assert_eq!(owned["f:annotations"].as_object().unwrap().len(), 1650);
     let (code, answer) = server
         .call(&MANAGER, "PUT", &path, JSON, Some(&stored))
         .await;

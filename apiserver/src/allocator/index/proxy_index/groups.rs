@@ -24,6 +24,12 @@ use crate::allocator::rules::{LeaseClass, ProxyFacts};
 
 /// Number of selectors in a namespace whose groups are kept. A new one replaces the least recently used.
 const MAX_LABEL_GROUPS: usize = 128;
+/// The bytes with which a group counts the sessions or the cooldowns of one target.
+const COUNT_BYTES: usize = 50;
+/// The bytes of the rate at which a group's slots become free for one target.
+const RATE_BYTES: usize = 250;
+/// The bytes that the groups of a namespace's selectors may always use for their targets.
+const KEPT_BYTES: usize = 2 << 20;
 
 /// Lookups. Those that take `&mut self` create the group if there is none.
 impl ProxyIndex {
@@ -275,5 +281,31 @@ impl ProxyIndex {
                 }
             }
         }
+    }
+}
+
+/// Memory. Each group of a selector has its own numbers for each target of its members.
+impl ProxyIndex {
+    /// The bytes of these numbers beyond [`KEPT_BYTES`].
+    pub(crate) fn memory_of_selectors(&self, namespace: &str) -> usize {
+        let label_groups = self.label_groups.get(namespace).into_iter().flatten();
+        let bytes: usize = label_groups
+            .filter_map(|group| self.groups.get(&group.id))
+            .map(|group| {
+                let counts = group.sessions.len() + group.cooldowns.len();
+                counts * COUNT_BYTES + group.releases.len() * RATE_BYTES
+            })
+            .sum();
+        bytes.saturating_sub(KEPT_BYTES)
+    }
+
+    /// Frees [`Self::memory_of_selectors`] by removing the least recently used groups, and returns it.
+    pub(crate) fn forget_selectors(&mut self, namespace: &str) -> usize {
+        let bytes = self.memory_of_selectors(namespace);
+        while self.memory_of_selectors(namespace) > 0 {
+            let groups = self.label_groups.get(namespace).map_or(0, Vec::len);
+            self.remove_label_groups(namespace, groups.saturating_sub(1));
+        }
+        bytes
     }
 }

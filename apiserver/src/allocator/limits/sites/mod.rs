@@ -21,6 +21,7 @@
 //! paces            the pace of each lease
 //! report_interval  when a holder reports next
 //! status           sums a site up for one namespace
+//! memory           the memory of each namespace, and the sites that it loses first
 //! ```
 
 mod ceilings;
@@ -28,6 +29,7 @@ mod exit;
 mod holder;
 mod host;
 mod learner;
+mod memory;
 mod paces;
 mod report_interval;
 mod reports;
@@ -47,6 +49,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate, RateLimit};
+use runtime_kit::tables::shrink_if_sparse;
 
 pub(crate) use self::holder::SiteLease;
 use self::host::Host;
@@ -56,6 +59,7 @@ pub use self::learner::Learned;
 pub use self::scope::{SiteLimits, SiteState};
 pub(crate) use self::shares::HeldRate;
 use self::site::Site;
+use crate::allocator::model::counts::Counts;
 
 /// The most sites of a namespace whose rates the server learns. Rate limits of further sites start cooldowns.
 pub const MAX_LEARNED_SITES: usize = 5000;
@@ -84,8 +88,10 @@ pub(crate) struct Sites {
     by_domain: HashMap<Arc<str>, Site>,
     /// The domains for which some namespace has set a ceiling or a block.
     limited: BTreeSet<Arc<str>>,
-    /// The number of sites that are being learned, by namespace. It only grows, until [`Self::states`] counts anew.
+    /// The number of sites that are being learned, by namespace. [`Self::states`] counts them anew.
     learning: HashMap<Arc<str>, usize>,
+    /// The sum of the `counted_bytes` of each namespace's scopes.
+    memory: Counts,
     /// Objects that users have written, and whose spec must be read again.
     written: BTreeSet<SiteKey>,
     /// The serial number of the last pace. A holder repeats the number of its pace to confirm it.
@@ -127,6 +133,7 @@ impl Sites {
                 self.limited.remove(&*domain);
             }
         }
+        self.count_memory(&key.domain, &key.namespace);
     }
 
     fn limited_sites(&self) -> impl Iterator<Item = (&Arc<str>, &Site)> {
@@ -141,6 +148,7 @@ impl Sites {
         if let Some(site) = self.by_domain.get_mut(&*domain_key(&key.domain)) {
             site.scope(&key.namespace).restore(state, now.as_secs_f64());
         }
+        self.count_memory(&key.domain, &key.namespace);
     }
 
     /// The sites for which a namespace has set or learned anything.
@@ -266,7 +274,12 @@ impl Sites {
                     .restore(&known, now.as_secs_f64());
             }
         }
+        let namespace = Arc::clone(&lease.namespace);
+        if let Some(scope) = site.scopes.get_mut(&namespace) {
+            scope.used_at = now.as_secs_f64();
+        }
         site.join(uid, lease, held);
+        self.count_memory(domain, &namespace);
     }
 
     pub(crate) fn leave(&mut self, domain: &str, uid: &str, now: Duration) {
@@ -316,6 +329,10 @@ impl Sites {
         let is_explained = |refusal: Refusal| refusal.evidence.is_none_or(|it| !it.unexplained);
         let needs_cooldown = !can_pause && refusal.is_some_and(is_explained);
         self.last_serial += 1;
+        let pace = site.tell(uid, self.last_serial, now);
+        if let Some(namespace) = site.lease(uid).map(|it| Arc::clone(&it.namespace)) {
+            self.count_memory(domain, &namespace);
+        }
         PaceOutcome {
             verdict: if needs_cooldown {
                 Verdict::Cooldown
@@ -323,7 +340,7 @@ impl Sites {
                 observed.verdict
             },
             changes: observed.changes,
-            pace: site.tell(uid, self.last_serial, now),
+            pace,
         }
     }
 
@@ -354,6 +371,7 @@ impl Sites {
             }
             let successes = 0;
             site.count(&lease, successes, is_refusal, now);
+            self.count_memory(domain, &lease.namespace);
         }
     }
 
@@ -364,7 +382,10 @@ impl Sites {
     /// The hosts of a site that have refused leases of a namespace.
     fn hosts(&self, namespace: &str, domain: &str) -> impl Iterator<Item = &Host> + use<'_> {
         let scope = self.site(domain).and_then(|it| it.scopes.get(namespace));
-        scope.into_iter().flat_map(|scope| scope.hosts.values())
+        scope
+            .into_iter()
+            .flat_map(|scope| scope.hosts.values())
+            .map(Box::as_ref)
     }
 
     /// Returns a function that tells for an exit whether the site refuses it. If the site's hosts differ, the worst
@@ -463,13 +484,18 @@ impl Sites {
     }
 
     /// Forgets the sites that have no limit any more, and returns the state of the others.
-    /// It also counts anew how many sites each namespace learns.
+    /// It also counts anew how many sites each namespace learns, and their memory.
     pub(crate) fn states(&mut self, now: Duration) -> Vec<(SiteKey, SiteState)> {
         let now = now.as_secs_f64();
         let mut states = Vec::new();
         self.learning.clear();
+        self.memory = Counts::default();
         self.by_domain.retain(|domain, site| {
             site.forget_old(now);
+            for (namespace, scope) in &mut site.scopes {
+                scope.counted_bytes = scope.memory(domain);
+                self.memory.add(namespace, scope.counted_bytes);
+            }
             for namespace in site.scopes.keys() {
                 let key = SiteKey {
                     namespace: Arc::clone(namespace),
@@ -482,6 +508,7 @@ impl Sites {
             }
             !site.scopes.is_empty()
         });
+        shrink_if_sparse(&mut self.by_domain);
         states
     }
 }

@@ -15,6 +15,13 @@ use crate::allocator::model::pool_info::{Closure, PoolKey};
 const RECENT_SECONDS: f64 = 30.0;
 /// The least weight that earlier results keep, however old they are.
 const LEAST_WEIGHT: f64 = 0.001;
+/// The bytes of a scope without its hosts. They include its site, its speed, and the controller's
+/// copy of its state.
+const SCOPE_BYTES: usize = 1900;
+/// The bytes of a host's entries in the scope and in the controller's copies.
+const HOST_ENTRY_BYTES: usize = 500;
+/// How often the name of a site or a host is in memory.
+const COPIES_OF_NAMES: usize = 2;
 
 /// What the spec of a `ProxySite` says.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -75,7 +82,7 @@ pub(super) struct Scope {
     pub(super) limits: SiteLimits,
     /// The hosts that have refused requests, by name. The entry [`OTHER_HOSTS`] stands for all further hosts if there
     /// are too many, or if an earlier release has stored one rate for all.
-    pub(super) hosts: BTreeMap<Arc<str>, Host>,
+    pub(super) hosts: BTreeMap<Arc<str>, Box<Host>>,
     /// The host with the most requests. It stays when no host gets any.
     busiest: Option<Arc<str>>,
     pub(super) successes: u64,
@@ -83,17 +90,32 @@ pub(super) struct Scope {
     pub(super) recent: RecentResults,
     /// How fast its leases have recently sent, whichever exits they had.
     pub(super) speed: Speed,
+    /// When a lease last joined or reported. After a start, it is the time of the last refusal.
+    pub(super) used_at: f64,
+    /// The result of [`Self::memory`] that is included in the sum of its namespace.
+    pub(super) counted_bytes: usize,
 }
 
 impl Scope {
+    /// The estimated memory of the scope, in bytes.
+    pub(super) fn memory(&self, domain: &str) -> usize {
+        let hosts = self.hosts.iter().map(|(name, host)| {
+            let entries = HOST_ENTRY_BYTES + COPIES_OF_NAMES * name.len();
+            entries + size_of::<Host>() + host.visitors.memory()
+        });
+        SCOPE_BYTES + COPIES_OF_NAMES * domain.len() + hosts.sum::<usize>()
+    }
+
     /// Goes on from what an earlier process or another namespace has learned.
     pub(super) fn restore(&mut self, state: &SiteState, now: f64) {
         self.hosts = state
             .hosts
             .iter()
-            .map(|host| (Arc::clone(&host.name), Host::new(host, now)))
+            .map(|host| (Arc::clone(&host.name), Box::new(Host::new(host, now))))
             .collect();
         self.busiest = state.hosts.first().map(|host| Arc::clone(&host.name));
+        let refusals = state.hosts.iter().map(|host| host.last_refusal);
+        self.used_at = refusals.reduce(f64::max).unwrap_or(now);
         self.successes = state.successes;
         self.refusals = state.refusals;
         self.recent = RecentResults {
@@ -117,7 +139,10 @@ impl Scope {
     }
 
     pub(super) fn host(&self, name: &str) -> Option<&Host> {
-        self.hosts.get(name).or_else(|| self.hosts.get(OTHER_HOSTS))
+        self.hosts
+            .get(name)
+            .or_else(|| self.hosts.get(OTHER_HOSTS))
+            .map(Box::as_ref)
     }
 
     /// The entry in which a report about a host counts. A host gets its own with its first refusal, or when it takes over
@@ -136,7 +161,8 @@ impl Scope {
                 None if is_refusal => HostState::default(),
                 None => return None,
             };
-            self.hosts.insert(Arc::clone(&name), Host::new(&state, now));
+            self.hosts
+                .insert(Arc::clone(&name), Box::new(Host::new(&state, now)));
             self.busiest.get_or_insert_with(|| Arc::clone(&name));
         }
         Some((Arc::clone(&name), self.hosts.get_mut(&name)?))
@@ -144,6 +170,7 @@ impl Scope {
 
     /// Adds a report to the totals and to the recent results.
     pub(super) fn count(&mut self, successes: u32, is_refusal: bool, now: f64) {
+        self.used_at = now;
         self.successes += u64::from(successes);
         self.refusals += u64::from(is_refusal);
         let earlier = self.recent;

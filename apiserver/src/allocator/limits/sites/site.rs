@@ -17,13 +17,15 @@ use super::shares::{Demand, Division, HeldRate};
 
 /// Up to this number of leases, the divisions are computed anew for each pace. A site with more leases caches them.
 pub(super) const FEW_HOLDERS: usize = 128;
+/// The table of holders shrinks when it has room for more than this multiple of them.
+const SPARSE_FACTOR: usize = 8;
 /// The seconds between two reports of an idle holder.
 pub(super) const REPORT_RARELY: f64 = 10.0;
 
 #[derive(Debug, Default)]
 pub(super) struct Site {
-    /// By namespace.
-    pub(super) scopes: BTreeMap<Arc<str>, Scope>,
+    /// By namespace. They are boxed, because the map has room for eleven from the start.
+    pub(super) scopes: BTreeMap<Arc<str>, Box<Scope>>,
     /// By the uid of the lease.
     pub(super) holders: HashMap<Arc<str>, Holder>,
     /// The uids of the leases that follow the rate they are told, by their exit.
@@ -101,6 +103,11 @@ impl Site {
         let Some(holder) = self.holders.remove(uid) else {
             return;
         };
+        // A site is remembered for days after its last lease, so its tables must not stay large.
+        if self.holders.capacity() > SPARSE_FACTOR * self.holders.len() {
+            self.holders.shrink_to_fit();
+            self.on_exit.shrink_to_fit();
+        }
         let Some(exit) = holder.lease.exit else {
             return;
         };
@@ -163,7 +170,9 @@ impl Site {
     ) -> impl Iterator<Item = (&'a Arc<str>, &'a Scope)> {
         let of_owner = (namespace != proxy_namespace).then_some(proxy_namespace);
         let names = [Some(namespace), of_owner].into_iter().flatten();
-        names.filter_map(|name| self.scopes.get_key_value(name))
+        names
+            .filter_map(|name| self.scopes.get_key_value(name))
+            .map(|(name, scope)| (name, &**scope))
     }
 
     /// The hosts that can slow a lease down. Only the reports of its own namespace do.
@@ -172,7 +181,10 @@ impl Site {
         lease: &SiteLease,
     ) -> impl Iterator<Item = (&Arc<str>, &Host)> + use<'_> {
         let scope = self.scopes.get(&lease.namespace);
-        scope.into_iter().flat_map(|scope| &scope.hosts)
+        scope
+            .into_iter()
+            .flat_map(|scope| &scope.hosts)
+            .map(|(name, host)| (name, &**host))
     }
 
     /// The holders that keep pace on the same exit as `holder`, including itself.
@@ -203,6 +215,7 @@ impl Site {
         // The claims depend on `overdue`. All of them may have changed, so the divisions are dropped and not updated.
         self.divisions.clear();
         self.left_at.retain(|_, at| now < *at + EXIT_MEMORY);
+        self.left_at.shrink_to(2 * self.left_at.len());
         self.scopes.retain(|_, scope| {
             scope.forget_old(now);
             !scope.hosts.is_empty() || scope.limits != SiteLimits::default()

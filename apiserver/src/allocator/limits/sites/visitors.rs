@@ -13,6 +13,10 @@ use super::shares::Demand;
 
 /// The seconds without a report after which a lease gets no share of a learned rate.
 pub(super) const SILENT_SECONDS: f64 = 30.0;
+/// The bytes of the indexes as soon as they have one visitor.
+const INDEX_BYTES: usize = 900;
+/// The bytes of a visitor beside its place in the table: its leases, and its entries in the indexes.
+const VISITOR_BYTES: usize = 350;
 
 /// An exit, with what is known about its present refusals, and the leases that use it for this host.
 #[derive(Debug)]
@@ -53,6 +57,16 @@ pub(super) struct Visitors {
 }
 
 impl Visitors {
+    /// The estimated memory of all visitors, in bytes.
+    pub(super) fn memory(&self) -> usize {
+        let capacity = self.all.capacity();
+        if capacity == 0 {
+            return 0;
+        }
+        let table = capacity * size_of::<(Arc<str>, Visitor)>();
+        INDEX_BYTES + table + self.all.len() * VISITOR_BYTES
+    }
+
     pub(super) fn get(&self, exit: &str) -> Option<&Visitor> {
         #[cfg(test)]
         self.inspected.set(self.inspected.get() + 1);
@@ -86,6 +100,11 @@ impl Visitors {
         let others = self.all.iter().filter(|(_, visitor)| !is_kept(visitor));
         for exit in others.map(|(exit, _)| Arc::clone(exit)).collect::<Vec<_>>() {
             self.remove(&exit);
+        }
+        if self.all.is_empty() {
+            *self = Self::default();
+        } else {
+            self.all.shrink_to(2 * self.all.len());
         }
     }
 
