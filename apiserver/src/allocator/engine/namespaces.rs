@@ -5,7 +5,6 @@ use sha2::{Digest, Sha256};
 use super::State;
 use crate::allocator::index::recent_denials::RecentDenials;
 use crate::allocator::limits::ban_record::BanKey;
-use crate::allocator::limits::sites::SiteState;
 use crate::allocator::model::record_op::RecordOp;
 
 impl State {
@@ -26,7 +25,7 @@ impl State {
             self.end_session(&session);
         }
         for site in self.sites.keys_of(namespace) {
-            self.sites.restore(&site, &SiteState::default(), self.now);
+            self.sites.forget_learned(&site);
         }
         for key in self.proxies.cooldowns().replacements_of(namespace) {
             self.proxies.remove_cooldown(&key);

@@ -14,9 +14,10 @@ impl TestCluster {
             "apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
             "metadata": {"name": "eu", "namespace": "fleet"},
             "spec": {
-                "replicas": 0, "template": {"spec": {"mode": "External"}},
+                "replicas": 0,
+                "template": {"spec": {"mode": "External", "endpoint": {"host": "203.0.113.1", "port": 3128}}},
                 "allowedNamespaces": {"names": ["crawlers"]},
-                "pricePerGB": "1000000", "budgetPerDay": "0.7",
+                "pricePerGB": "1000", "budgetPerDay": "0.0007",
             },
         }));
         let crawlers = std::mem::replace(&mut self.namespace, "fleet".to_owned());
@@ -33,7 +34,11 @@ impl TestCluster {
         });
         let patch = json!({"metadata": {"ownerReferences": [owner]}}).to_string();
         self.kubectl(&["patch", "proxy/a", "-n=fleet", "--type=merge", "-p", &patch]);
-        self.accepting("a").await;
+        let has_member = || {
+            let demands = self.items("fleet/leasedemands");
+            (demands.first()?["status"]["leasable"] == 1).then_some(())
+        };
+        self.until("the pool to have a member", has_member).await;
         self.namespace = crawlers;
     }
 
