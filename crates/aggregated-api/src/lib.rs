@@ -7,6 +7,7 @@ pub mod auth;
 mod codec;
 pub mod error;
 pub mod http;
+mod limit;
 mod options;
 pub mod registry;
 pub mod replicas;

@@ -23,6 +23,13 @@ pub(crate) struct Representation {
     pub(crate) include: IncludeObject,
 }
 
+impl Representation {
+    /// Whether the client asks for the format in which the cache has objects.
+    pub(crate) fn is_compact_json(self) -> bool {
+        self.format == Format::Json && !self.pretty
+    }
+}
+
 /// The part of an object or list that a response contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum View {

@@ -49,6 +49,40 @@ fn envelope(api_version: String, kind: String, raw: Vec<u8>) -> Vec<u8> {
     [MAGIC, &Unknown { type_meta, raw }.encode_to_vec()].concat()
 }
 
+/// Encodes the beginning of a `PartialObjectMetadataList`. `list` has no items. They follow as
+/// [`encode_list_item`] returns them, and take `items_length` bytes together.
+///
+/// # Errors
+/// The list is invalid.
+pub(crate) fn encode_list_head(
+    list: &Value,
+    items_length: usize,
+) -> Result<Vec<u8>, serde_json::Error> {
+    /// What begins the field [`Unknown::raw`]: its number 2, and the wire type for a length.
+    const RAW_KEY: u8 = (2 << 3) | 2;
+    let type_of = |field: &str| list[field].as_str().unwrap_or_default().to_owned();
+    let metadata = message::<PartialObjectMetadataList>(list)?;
+    // An empty `raw` is left out.
+    let mut head = envelope(type_of("apiVersion"), type_of("kind"), Vec::new());
+    head.push(RAW_KEY);
+    prost::encode_length_delimiter(metadata.len() + items_length, &mut head)
+        .map_err(serde_json::Error::custom)?;
+    head.extend(metadata);
+    Ok(head)
+}
+
+/// Encodes the metadata of `object`, which is given as JSON, as an item of a list.
+///
+/// # Errors
+/// The metadata is invalid.
+pub(crate) fn encode_list_item(object: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
+    let list = PartialObjectMetadataList {
+        metadata: None,
+        items: vec![serde_json::from_slice(object)?],
+    };
+    Ok(list.encode_to_vec())
+}
+
 /// Encodes a watch event, preceded by its length.
 ///
 /// # Errors

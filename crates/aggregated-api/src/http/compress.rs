@@ -1,4 +1,5 @@
-//! Compresses large responses, except streams, if the client accepts gzip.
+//! Compresses large responses, if the client accepts gzip. A list compresses its own chunks, and a watch is
+//! never compressed.
 
 use std::io::Write;
 
@@ -14,7 +15,7 @@ use http_body_util::BodyExt;
 use crate::error::ApiError;
 
 /// The size in bytes above which a body is compressed, as in `k8s.io/apiserver`.
-const THRESHOLD: u64 = 128 * 1024;
+pub(super) const THRESHOLD: usize = 128 * 1024;
 
 /// Whether the client accepts gzip.
 pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
@@ -38,7 +39,7 @@ pub(super) async fn compress(response: Response<Body>) -> Result<Response<Body>,
         .body()
         .size_hint()
         .exact()
-        .is_some_and(|size| size > THRESHOLD);
+        .is_some_and(|size| usize::try_from(size).is_ok_and(|size| size > THRESHOLD));
     if !large || response.headers().contains_key(CONTENT_ENCODING) {
         return Ok(response);
     }
@@ -50,18 +51,24 @@ pub(super) async fn compress(response: Response<Body>) -> Result<Response<Body>,
         .await
         .map_err(|e| failed(&e))?
         .map_err(|e| failed(&e))?;
-    parts
-        .headers
-        .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    parts
-        .headers
-        .append(VARY, HeaderValue::from_static("Accept-Encoding"));
+    add_headers(&mut parts.headers);
     Ok(Response::from_parts(parts, Body::from(packed)))
 }
 
-/// Compresses fast rather than well.
+/// Adds the headers of a compressed response.
+pub(super) fn add_headers(headers: &mut HeaderMap) {
+    headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
+}
+
+/// An encoder that compresses fast rather than well.
+pub(super) fn encoder() -> GzEncoder<Vec<u8>> {
+    GzEncoder::new(Vec::new(), Compression::fast())
+}
+
+/// Compresses a whole body.
 pub(super) fn gzip(plain: &[u8]) -> std::io::Result<Bytes> {
-    let mut encoder = GzEncoder::new(Vec::with_capacity(plain.len() / 4), Compression::fast());
+    let mut encoder = encoder();
     encoder.write_all(plain)?;
     encoder.finish().map(Bytes::from)
 }

@@ -18,7 +18,7 @@ use super::admission::validation;
 use super::request::{ResourceRequest, ShutdownToken};
 use super::response::HandlerResult;
 use super::router::{AuthorizedRequest, RegisteredKind, Router};
-use super::watch::{self, EventEncoder};
+use super::watch::{self, EventEncoder, InitialEvents};
 use crate::error::ApiError;
 use crate::options::{FieldSelector, ListOptions};
 use crate::registry::context::RequestCtx;
@@ -65,7 +65,8 @@ impl Router {
             warnings,
         } = authorized;
         let call = Call {
-            resource: &**kind,
+            resource: kind,
+            readers: &self.readers,
             namespaces: &*self.namespaces,
             name: &request.name,
             headers: &parts.headers,
@@ -107,7 +108,7 @@ impl Router {
         authorized: AuthorizedRequest,
     ) -> HandlerResult {
         let representation = authorized.representation?;
-        let selectable = &resource.info().selectable_fields;
+        let selectable = resource.info().selectable_fields.paths();
         let is_watch = true;
         let mut options = ListOptions::parse(&authorized.info.query, is_watch, selectable)?;
         if !request.name.is_empty() {
@@ -124,15 +125,22 @@ impl Router {
             .extensions
             .get::<ShutdownToken>()
             .map_or_else(CancellationToken::new, |ShutdownToken(token)| token.clone());
-        let watcher = Watcher::start(
+        let reader = self.readers.reader(&authorized.user);
+        let (watcher, entries) = Watcher::start(
             Arc::clone(resource),
             &request.namespace,
             options,
             Arc::clone(&self.clock),
             shutdown,
-        );
+            &reader,
+        )
+        .await?;
+        let initial = InitialEvents {
+            entries: entries.into_iter(),
+            reader,
+        };
         let clock = Arc::clone(&self.clock);
         let encoder = EventEncoder::new(Arc::clone(resource), representation, clock);
-        Ok(watch::response(watcher.await?, encoder))
+        Ok(watch::response(initial, watcher, encoder))
     }
 }

@@ -9,6 +9,7 @@ mod filters;
 mod gate;
 mod handlers;
 mod health;
+mod list;
 pub(crate) mod request;
 mod response;
 mod router;

@@ -19,6 +19,11 @@ const BATCH_NAME: &str = "_batch";
 #[derive(Clone, Debug)]
 pub struct ShutdownToken(pub CancellationToken);
 
+/// In the extensions of a response whose size is not known, but which is no watch. So its client has
+/// only a limited time to read it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FiniteStream;
+
 /// A request for an API object or collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResourceRequest {

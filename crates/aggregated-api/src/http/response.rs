@@ -1,7 +1,7 @@
 //! Encodes responses in the representation that the client has asked for.
 //!
 //! A representation is a format, such as JSON or YAML, and a view: whole objects, only their metadata, or a table. The
-//! cache has objects as compact JSON, so that case is sent without parsing them.
+//! cache has objects as compact JSON, so that case is sent without parsing them. Lists are in [`super::list`].
 
 use axum::body::Body;
 use axum::response::IntoResponse;
@@ -13,13 +13,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::codec::decode::Format;
-use crate::codec::negotiate::{MetaVersion, Representation, View};
+use crate::codec::negotiate::{Representation, View};
 use crate::codec::protobuf;
 use crate::error::ApiError;
 use crate::registry::entry::Entry;
-use crate::registry::read::Page;
 use crate::schema::resource_info::ResourceInfo;
-use crate::schema::table::{partial_metadata, table};
+use crate::schema::table::PartialMetadata;
 use crate::store::Revision;
 
 /// What every handler returns.
@@ -27,12 +26,12 @@ pub(super) type HandlerResult = Result<Response<Body>, ApiError>;
 
 /// Responds with a body that is already encoded as JSON.
 pub(super) fn json_bytes(status: StatusCode, body: Bytes) -> Response<Body> {
-    encoded(status, "application/json", body)
+    encoded(status, "application/json", body.into())
 }
 
 /// Responds with a body that is already encoded in `media_type`.
-fn encoded(status: StatusCode, media_type: &'static str, body: Bytes) -> Response<Body> {
-    let mut response = Response::new(Body::from(body));
+pub(super) fn encoded(status: StatusCode, media_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
     *response.status_mut() = status;
     response
         .headers_mut()
@@ -49,38 +48,47 @@ pub(super) fn value(
     value: &Value,
     representation: Representation,
 ) -> HandlerResult {
-    match representation.format {
-        Format::Json if representation.pretty => {
-            // Indented JSON has no final newline, as from Go's `MarshalIndent`.
-            let mut text = Vec::new();
-            let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
-            let mut serializer = serde_json::Serializer::with_formatter(&mut text, formatter);
-            value.serialize(&mut serializer).map_err(unencodable)?;
-            Ok(json_bytes(status, text.into()))
-        },
-        Format::Json => {
-            let mut text = serde_json::to_vec(value).map_err(unencodable)?;
-            text.push(b'\n');
-            Ok(json_bytes(status, text.into()))
-        },
-        Format::Yaml => {
-            let text = serde_saphyr::to_string(value).map_err(unencodable)?;
-            Ok(encoded(status, "application/yaml", text.into()))
-        },
-        Format::Protobuf => {
-            let message = protobuf::encode(value).map_err(unencodable)?;
-            Ok(encoded(status, protobuf::MEDIA_TYPE, message))
-        },
+    let body = encode(value, representation)?;
+    Ok(encoded(
+        status,
+        media_type(representation.format),
+        body.into(),
+    ))
+}
+
+pub(super) fn media_type(format: Format) -> &'static str {
+    match format {
+        Format::Json => "application/json",
+        Format::Yaml => "application/yaml",
+        Format::Protobuf => protobuf::MEDIA_TYPE,
     }
 }
 
-fn unencodable(cause: impl std::fmt::Display) -> ApiError {
-    ApiError::internal("the response cannot be encoded", cause)
+/// Encodes a value in the format that the client has asked for.
+pub(super) fn encode(value: &Value, representation: Representation) -> Result<Vec<u8>, ApiError> {
+    match representation.format {
+        Format::Json if representation.pretty => indented(value),
+        Format::Json => {
+            let mut text = serde_json::to_vec(value).map_err(unencodable)?;
+            text.push(b'\n');
+            Ok(text)
+        },
+        Format::Yaml => Ok(serde_saphyr::to_string(value).map_err(unencodable)?.into()),
+        Format::Protobuf => Ok(protobuf::encode(value).map_err(unencodable)?.into()),
+    }
 }
 
-/// Whether the client asks for the format in which the cache has objects and their `v1` metadata.
-fn is_compact_json(representation: Representation) -> bool {
-    representation.format == Format::Json && !representation.pretty
+/// Indented JSON. It has no final newline, as from Go's `MarshalIndent`.
+pub(super) fn indented(value: &Value) -> Result<Vec<u8>, ApiError> {
+    let mut text = Vec::new();
+    let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
+    let mut serializer = serde_json::Serializer::with_formatter(&mut text, formatter);
+    value.serialize(&mut serializer).map_err(unencodable)?;
+    Ok(text)
+}
+
+pub(super) fn unencodable(cause: impl std::fmt::Display) -> ApiError {
+    ApiError::internal("the response cannot be encoded", cause)
 }
 
 /// Responds with an object.
@@ -94,127 +102,31 @@ pub(super) fn object(
     representation: Representation,
     now: Timestamp,
 ) -> HandlerResult {
-    match representation.view {
-        View::Whole if is_compact_json(representation) => {
-            Ok(json_bytes(status, with_newline(&entry.body)))
+    let view = match representation.view {
+        View::Whole if representation.is_compact_json() => {
+            return Ok(json_bytes(status, with_newline(&entry.body)));
         },
-        View::Metadata(MetaVersion::V1) if is_compact_json(representation) => {
-            Ok(json_bytes(status, with_newline(&entry.metadata_body())))
-        },
-        View::Whole => value(status, &entry.value(), representation),
+        View::Whole => Ok(entry.value()),
         View::Metadata(version) => {
-            let partial = partial_metadata(&entry.value(), version);
-            value(status, &partial, representation)
+            PartialMetadata::of(&entry.body, version).and_then(serde_json::to_value)
         },
         View::Table(version) => {
-            let metadata = list_metadata(entry.revision);
-            let rows = vec![entry.value()];
             let columns = &info.columns;
-            let include = representation.include;
-            let with_definitions = true;
-            let table = table(
-                version,
-                columns,
-                rows,
-                &metadata,
-                include,
-                now,
-                with_definitions,
-            );
-            value(status, &table, representation)
+            let metadata = list_metadata(entry.revision);
+            columns
+                .row(&entry.body, version, representation.include, now)
+                .and_then(|row| serde_json::to_value(columns.table(version, metadata, vec![row])))
         },
-    }
-}
-
-/// Responds with a page of a list.
-///
-/// # Errors
-/// 500 when it cannot be encoded.
-pub(super) fn list(
-    page: &Page,
-    info: &ResourceInfo,
-    representation: Representation,
-    now: Timestamp,
-) -> HandlerResult {
-    let mut metadata = list_metadata(page.revision);
-    if let Some(token) = &page.continue_token {
-        metadata["continue"] = json!(token);
-    }
-    if let Some(remaining) = page.remaining {
-        metadata["remainingItemCount"] = json!(remaining);
-    }
-    let entries = page.entries.iter();
-    match representation.view {
-        View::Whole => {
-            let kind = format!("{}List", info.kind);
-            let mut list =
-                json!({"kind": kind, "apiVersion": info.api_version, "metadata": metadata});
-            if is_compact_json(representation) {
-                let body = join_items(&list, page, |entry| &entry.body);
-                return Ok(json_bytes(StatusCode::OK, body));
-            }
-            list["items"] = entries.map(|entry| entry.value()).collect();
-            value(StatusCode::OK, &list, representation)
-        },
-        View::Metadata(version) => {
-            let kind = "PartialObjectMetadataList";
-            let api_version = version.api_version();
-            let mut list = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata});
-            if is_compact_json(representation) && version == MetaVersion::V1 {
-                let body = join_items(&list, page, Entry::metadata_body);
-                return Ok(json_bytes(StatusCode::OK, body));
-            }
-            list["items"] = entries
-                .map(|entry| partial_metadata(&entry.value(), version))
-                .collect();
-            value(StatusCode::OK, &list, representation)
-        },
-        View::Table(version) => {
-            let rows = entries.map(|entry| entry.value()).collect();
-            let with_definitions = true;
-            let table = table(
-                version,
-                &info.columns,
-                rows,
-                &metadata,
-                representation.include,
-                now,
-                with_definitions,
-            );
-            value(StatusCode::OK, &table, representation)
-        },
-    }
+    };
+    value(status, &view.map_err(unencodable)?, representation)
 }
 
 /// The metadata of a list or table. Objects that are not stored have the revision 0, and no resourceVersion.
-fn list_metadata(revision: Revision) -> Value {
+pub(super) fn list_metadata(revision: Revision) -> Value {
     match revision {
         0 => json!({}),
         _ => json!({"resourceVersion": revision.to_string()}),
     }
-}
-
-/// Encodes a list. `json_of` returns the JSON of an item, and `list` has all other fields. The items are spliced in before its
-/// closing brace.
-fn join_items<'a, J: AsRef<[u8]>>(
-    list: &Value,
-    page: &'a Page,
-    json_of: impl Fn(&'a Entry) -> J,
-) -> Bytes {
-    // The capacity is an estimate: each whole object with a comma, and 256 bytes for the other fields.
-    let size: usize = page.entries.iter().map(|entry| entry.body.len() + 1).sum();
-    let mut text = BytesMut::with_capacity(size + 256);
-    let head = list.to_string();
-    text.put_slice(head.strip_suffix('}').unwrap_or(&head).as_bytes());
-    text.put_slice(br#","items":["#);
-    for (index, entry) in page.entries.iter().enumerate() {
-        if index > 0 {
-            text.put_u8(b',');
-        }
-        text.put_slice(json_of(entry).as_ref());
-    }
-    text.put_slice(b"]}\n");
-    text.freeze()
 }
 
 fn with_newline(body: &Bytes) -> Bytes {

@@ -28,6 +28,7 @@ use crate::auth::{Authorizer, User};
 use crate::codec::negotiate::{Negotiated, Representation};
 use crate::error::ApiError;
 use crate::registry::context::Warnings;
+use crate::registry::reader::Readers;
 use crate::registry::resource::AnyResource;
 use crate::schema::discovery::ServedKind;
 
@@ -43,6 +44,7 @@ pub(super) struct Router {
     pub(super) started: AtomicBool,
     pub(super) metrics: Registry,
     pub(super) batch_items: ItemCounter,
+    pub(super) readers: Readers,
     pub(super) authorizer: Arc<dyn Authorizer>,
     pub(super) namespaces: Arc<dyn NamespaceLifecycle>,
     pub(super) gate: Option<Arc<dyn RequestGate>>,

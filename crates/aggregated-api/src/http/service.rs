@@ -165,7 +165,9 @@ impl ApiServiceBuilder {
         let kinds = Arc::new(Kinds::new(kinds));
         let counter =
             RequestCounter::register(Arc::clone(&kinds), self.forwarder.is_some(), registry)?;
+        let in_flight = Arc::new(InFlightLimits::default());
         let router = Arc::new(Router {
+            readers: in_flight.readers(),
             batch_items: ItemCounter::register(&kinds, registry)?,
             kinds,
             documents,
@@ -183,7 +185,6 @@ impl ApiServiceBuilder {
             forwarder: self.forwarder,
             clock: Arc::clone(&self.clock),
         };
-        let in_flight = Arc::new(InFlightLimits::default());
         let unread = Arc::clone(&in_flight);
         // A request passes the filters from top to bottom, and its response from bottom to top. The order matters:
         // - `parse_request` is first, because most others read what it adds to the request.

@@ -9,8 +9,6 @@ pub(crate) use self::label::LabelSelector;
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     /// Looks up the labels of a text such as `a=x,b=y`.
@@ -134,7 +132,7 @@ mod tests {
     fn field_selectors_support_name_and_namespace() {
         let selector = FieldSelector::parse("metadata.name=x,metadata.namespace!=n").unwrap();
         // For these two fields the object is never read, so the closure that would return it is unreachable.
-        let matches = |namespace, name| selector.matches(namespace, name, || unreachable!());
+        let matches = |namespace, name| selector.matches(namespace, name, |_| unreachable!());
         assert!(matches("m", "x"));
         assert!(!matches("n", "x"));
         assert!(!matches("m", "y"));
@@ -145,14 +143,24 @@ mod tests {
 
     #[test]
     fn field_selectors_support_the_fields_that_a_kind_declares() {
-        let object = json!({"status": {"healthy": true, "active": 3, "zone": "a"}});
+        let json_at = |path: &str| match path {
+            "status.healthy" => "true".as_bytes(),
+            "status.active" => b"3",
+            "status.zone" => br#""a""#,
+            "status.holder" => br#""a\\\"b""#,
+            "status.none" => b"null",
+            "status.list" => b"[1]",
+            _ => b"",
+        };
         for (text, expected) in [
             ("status.healthy=true,status.active=3,status.zone=a", true),
             ("status.healthy!=true", false),
-            ("status.missing=", true),
+            ("status.missing=,status.none=,status.list=", true),
+            ("status.none=null", false),
+            (r#"status.holder=a\\"b"#, true),
         ] {
             let selector = FieldSelector::parse(text).unwrap();
-            let matches = selector.matches("n", "x", || object.clone());
+            let matches = selector.matches("n", "x", json_at);
             assert_eq!(matches, expected, "{text}");
         }
         let selector = FieldSelector::parse("status.healthy=true").unwrap();

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use super::context::RequestCtx;
 use super::entry::{Entry, encode};
 use super::read::Page;
+use super::reader::{Effort, Reader};
 use super::resource::{AnyResource, StoredResource};
 use super::strategy::Object;
 use super::version::Version;
@@ -78,23 +79,6 @@ impl<T: Object> ComputedResource<T> {
         self
     }
 
-    /// Encodes a computed object for the response. Its revision is 0, so it gets no resourceVersion.
-    fn entry(&self, mut object: T) -> Result<Arc<Entry>, ApiError> {
-        let unencodable = |error: &dyn std::fmt::Display| {
-            ApiError::internal("a computed object cannot be encoded", error)
-        };
-        let value = encode(&mut object).map_err(|error| unencodable(&error))?;
-        let metadata = std::mem::take(object.meta_mut());
-        let or_empty = |text: &Option<String>| text.clone().unwrap_or_default();
-        let key = self
-            .version
-            .info
-            .key(&or_empty(&metadata.namespace), &or_empty(&metadata.name));
-        Entry::from_encoded(&key.into(), value, 0, metadata)
-            .map(Arc::new)
-            .map_err(|error| unencodable(&error))
-    }
-
     /// Reads the body of a create.
     fn decode(
         &self,
@@ -120,6 +104,45 @@ impl<T: Object> ComputedResource<T> {
         checks.set_namespace(object.meta_mut())?;
         Ok(object)
     }
+}
+
+/// Encodes a computed object for the response. Its revision is 0, so it gets no resourceVersion.
+fn entry<T: Object>(info: &ResourceInfo, mut object: T) -> Result<Arc<Entry>, ApiError> {
+    let unencodable = |error: &dyn std::fmt::Display| {
+        ApiError::internal("a computed object cannot be encoded", error)
+    };
+    let value = encode(&mut object).map_err(|error| unencodable(&error))?;
+    let metadata = std::mem::take(object.meta_mut());
+    let or_empty = |text: &Option<String>| text.clone().unwrap_or_default();
+    let key = info.key(&or_empty(&metadata.namespace), &or_empty(&metadata.name));
+    Entry::from_encoded(&key.into(), value, 0, metadata)
+        .map(Arc::new)
+        .map_err(|error| unencodable(&error))
+}
+
+/// The only page of a list, with those of the objects that match its selectors.
+fn page<T: Object>(
+    info: &ResourceInfo,
+    objects: Vec<T>,
+    options: &ListOptions,
+    reader: &Reader,
+) -> Result<Page, ApiError> {
+    let mut entries = Vec::new();
+    for object in objects {
+        let entry = entry(info, object)?;
+        if entry.matches(options, &info.selectable_fields) {
+            entries.push(entry);
+        }
+    }
+    entries.sort_by(|a, b| a.key.cmp(&b.key));
+    reader.hold(&entries, entries.iter().map(|entry| entry.memory()).sum())?;
+    reader.begin_sending(&entries);
+    Ok(Page {
+        entries,
+        revision: 0,
+        continue_token: None,
+        remaining: None,
+    })
 }
 
 #[async_trait]
@@ -156,30 +179,35 @@ impl<T: Object> AnyResource for ComputedResource<T> {
             .ok_or_else(ApiError::method_not_allowed)?;
         let object = strategy.get(ctx, name).await?;
         let object = object.ok_or_else(|| ApiError::not_found(&self.info().resource, name))?;
-        self.entry(object)
+        entry(self.info(), object)
     }
 
-    async fn list(&self, ctx: &RequestCtx, options: &ListOptions) -> Result<Page, ApiError> {
+    async fn list(
+        &self,
+        ctx: &RequestCtx,
+        options: &ListOptions,
+        reader: &Reader,
+    ) -> Result<Page, ApiError> {
         let strategy = self
             .read
             .as_ref()
             .ok_or_else(ApiError::method_not_allowed)?;
-        let objects = match options.fields.exact_name() {
-            Some(name) => strategy.list_named(ctx, name).await?,
-            None => strategy.list(ctx).await?,
+        let objects = if let Some(name) = options.fields.exact_name() {
+            strategy.list_named(ctx, name).await?
+        } else {
+            reader.wait_to_begin().await?;
+            strategy.list(ctx).await?
         };
-        let mut entries = objects
-            .into_iter()
-            .map(|object| self.entry(object))
-            .collect::<Result<Vec<_>, _>>()?;
-        entries.retain(|entry| entry.matches(options));
-        entries.sort_by(|a, b| a.key.cmp(&b.key));
-        Ok(Page {
-            entries,
-            revision: 0,
-            continue_token: None,
-            remaining: None,
-        })
+        let effort = if objects.len() > 1 {
+            Effort::Large
+        } else {
+            Effort::Small
+        };
+        let info = Arc::clone(self.info());
+        let options = options.clone();
+        let in_step = reader.clone();
+        let select = move || page(&info, objects, &options, &in_step);
+        reader.run(effort, select).await
     }
 
     async fn write(
@@ -195,6 +223,6 @@ impl<T: Object> AnyResource for ComputedResource<T> {
         };
         let object = self.decode(ctx, field_validation, body)?;
         let reviewed = strategy.review(ctx, object).await?;
-        Ok(WriteResponse::Stored(self.entry(reviewed)?))
+        Ok(WriteResponse::Stored(entry(self.info(), reviewed)?))
     }
 }

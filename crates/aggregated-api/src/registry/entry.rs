@@ -6,7 +6,9 @@
 //! The insertion searches the bytes for the first `"metadata":{`. So the JSON must be compact, and the object's own
 //! metadata must come before any nested field of that name. [`encode`] writes a `kube::CustomResource` in that way.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
@@ -15,8 +17,9 @@ use parking_lot::Mutex;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use serde_json::value::RawValue;
 
+use super::labels::Labels;
+use crate::codec::field_paths::FieldPaths;
 use crate::options::ListOptions;
 use crate::store::Revision;
 
@@ -50,6 +53,8 @@ pub(crate) struct Entry {
     pub(crate) namespace: Box<str>,
     pub(crate) name: Box<str>,
     labels: Labels,
+    /// Where the kind's selectable fields are in `body`. The first field selector finds them for all later lists and watches.
+    selectable_fields: OnceLock<Box<[Range<usize>]>>,
     /// Whether it was deleted, and finalizers keep it.
     pub(super) is_terminating: bool,
     /// The conversions of this object. They are boxed, because most objects have none.
@@ -59,24 +64,13 @@ pub(crate) struct Entry {
 /// The same object in the other versions that clients have asked for, by the index of the version.
 type OtherVersions = Mutex<Vec<(usize, Arc<Entry>)>>;
 
-/// The labels of an object, sorted by key. A `BTreeMap` would take over 500 bytes for a single label.
-#[derive(Clone, Debug)]
-struct Labels(Box<[(Box<str>, Box<str>)]>);
+/// A string that is only copied out of its JSON if it has escapes.
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
-impl Labels {
-    fn new(labels: Option<BTreeMap<String, String>>) -> Self {
-        Self(
-            labels
-                .unwrap_or_default()
-                .into_iter()
-                .map(|(k, v)| (k.into(), v.into()))
-                .collect(),
-        )
-    }
-
-    fn get(&self, key: &str) -> Option<&str> {
-        let index = self.0.binary_search_by(|(other, _)| (**other).cmp(key));
-        self.0.get(index.ok()?).map(|(_, value)| &**value)
+impl AsRef<str> for Text<'_> {
+    fn as_ref(&self) -> &str {
+        &self.0
     }
 }
 
@@ -91,15 +85,17 @@ impl Entry {
         revision: Revision,
     ) -> Result<Self, EntryError> {
         #[derive(Deserialize)]
-        struct Object {
-            metadata: Metadata,
+        struct Object<'a> {
+            #[serde(borrow)]
+            metadata: Metadata<'a>,
         }
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
-        struct Metadata {
+        struct Metadata<'a> {
             name: Option<String>,
             namespace: Option<String>,
-            labels: Option<BTreeMap<String, String>>,
+            #[serde(borrow)]
+            labels: Option<BTreeMap<Text<'a>, Text<'a>>>,
             deletion_timestamp: Option<IgnoredAny>,
         }
         let body = insert_resource_version(key, value, revision)?;
@@ -114,7 +110,8 @@ impl Entry {
             body,
             namespace: metadata.namespace.unwrap_or_default().into(),
             name: metadata.name.unwrap_or_default().into(),
-            labels: Labels::new(metadata.labels),
+            labels: Labels::new(&metadata.labels.unwrap_or_default()),
+            selectable_fields: OnceLock::new(),
             is_terminating: metadata.deletion_timestamp.is_some(),
             other_versions: OnceLock::new(),
         })
@@ -137,7 +134,8 @@ impl Entry {
             body: body_at(key, value, revision)?,
             namespace: metadata.namespace.unwrap_or_default().into(),
             name: metadata.name.unwrap_or_default().into(),
-            labels: Labels::new(metadata.labels),
+            labels: Labels::new(&metadata.labels.unwrap_or_default()),
+            selectable_fields: OnceLock::new(),
             is_terminating: metadata.deletion_timestamp.is_some(),
             other_versions: OnceLock::new(),
         })
@@ -166,6 +164,7 @@ impl Entry {
             namespace: self.namespace.clone(),
             name: self.name.clone(),
             labels: self.labels.clone(),
+            selectable_fields: OnceLock::new(),
             is_terminating: self.is_terminating,
             other_versions: OnceLock::new(),
         }
@@ -186,27 +185,48 @@ impl Entry {
         Ok(entry)
     }
 
-    /// Whether the selectors of `options` match.
-    pub(crate) fn matches(&self, options: &ListOptions) -> bool {
+    /// Whether the selectors of `options` match. `selectable` are the fields that the object's kind declares.
+    pub(crate) fn matches(&self, options: &ListOptions, selectable: &FieldPaths) -> bool {
+        let json_at = |path: &str| self.selectable_field(path, selectable).unwrap_or_default();
         options.labels.matches(|key| self.labels.get(key))
-            && options
-                .fields
-                .matches(&self.namespace, &self.name, || self.value())
+            && options.fields.matches(&self.namespace, &self.name, json_at)
     }
 
-    /// Estimated memory, in bytes.
-    pub(crate) fn memory(&self) -> usize {
-        const LABEL_OVERHEAD: usize = 48;
-        const ENTRY_OVERHEAD: usize = 256;
-        let Labels(pairs) = &self.labels;
-        let labels: usize = pairs
+    /// The JSON of one of the `selectable` fields.
+    fn selectable_field(&self, path: &str, selectable: &FieldPaths) -> Option<&[u8]> {
+        let index = selectable.paths().iter().position(|known| known == path)?;
+        let ranges = self
+            .selectable_fields
+            .get_or_init(|| self.ranges_of(selectable));
+        self.body.get(ranges.get(index)?.clone())
+    }
+
+    /// Where these fields are in the body. The range of a missing one is empty.
+    fn ranges_of(&self, fields: &FieldPaths) -> Box<[Range<usize>]> {
+        let range_of = |json: &str| {
+            let start = json.as_ptr().addr() - self.body.as_ptr().addr();
+            start..start + json.len()
+        };
+        fields
+            .find(&self.body)
+            .inspect_err(|error| self.log_unreadable(error))
+            .unwrap_or_default()
             .iter()
-            .map(|(key, value)| key.len() + value.len() + LABEL_OVERHEAD)
-            .sum();
-        self.body.len() + labels + self.key.len() + ENTRY_OVERHEAD
+            .map(|field| field.map_or(0..0, |json| range_of(json.get())))
+            .collect()
     }
 
-    /// Parses the whole object, for tables and patches.
+    /// Estimated memory in the cache, in bytes. It never changes, so it leaves out the conversions to other versions.
+    pub(crate) fn memory(&self) -> usize {
+        /// The counters of two `Arc`s, the place in the map of the kind, and the ranges of the selectable fields.
+        const OVERHEAD: usize = 128;
+        let names = self.key.len() + self.namespace.len() + self.name.len();
+        let allocated = size_of::<Self>() + self.body.len() + names + self.labels.memory();
+        // An allocator rounds each size up, on average by about an eighth.
+        allocated + allocated / 8 + OVERHEAD
+    }
+
+    /// Parses the whole object.
     pub(crate) fn value(&self) -> Value {
         serde_json::from_slice(&self.body)
             .inspect_err(|error| self.log_unreadable(error))
@@ -231,34 +251,6 @@ impl Entry {
 
     fn log_unreadable(&self, error: &serde_json::Error) {
         tracing::error!(key = %self.key, %error, "a stored object cannot be read");
-    }
-
-    /// The object as `PartialObjectMetadata` in JSON. It is not kept, because the garbage collector of Kubernetes asks for
-    /// every object in this form, and the copies would take over half as much memory as the objects.
-    pub(crate) fn metadata_body(&self) -> Bytes {
-        #[derive(Deserialize)]
-        struct Object<'a> {
-            #[serde(borrow)]
-            metadata: &'a RawValue,
-        }
-        #[derive(Serialize)]
-        #[serde(rename_all = "camelCase")]
-        struct PartialObjectMetadata<'a> {
-            kind: &'static str,
-            api_version: &'static str,
-            metadata: &'a RawValue,
-        }
-        serde_json::from_slice::<Object<'_>>(&self.body)
-            .and_then(|object| {
-                serde_json::to_vec(&PartialObjectMetadata {
-                    kind: "PartialObjectMetadata",
-                    api_version: "meta.k8s.io/v1",
-                    metadata: object.metadata,
-                })
-            })
-            .map(Bytes::from)
-            .inspect_err(|error| self.log_unreadable(error))
-            .unwrap_or_default()
     }
 }
 
@@ -330,6 +322,7 @@ fn replace_resource_version(body: &Bytes, from: Revision, to: Revision) -> Bytes
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::options::{FieldSelector, Query};
 
     #[test]
     fn a_stored_value_gets_its_resource_version() {
@@ -340,10 +333,6 @@ mod tests {
         assert_eq!(&*entry.namespace, "s");
         assert_eq!(&*entry.name, "n");
         assert_eq!(entry.labels.get("a"), Some("b"));
-        let partial: Value = serde_json::from_slice(&entry.metadata_body()).unwrap();
-        assert_eq!(partial["kind"], "PartialObjectMetadata");
-        assert_eq!(partial["metadata"]["resourceVersion"], "42");
-        assert!(partial.get("spec").is_none());
     }
 
     #[test]
@@ -354,6 +343,34 @@ mod tests {
         assert_eq!(later.revision, 1042);
         assert_eq!(later.value()["metadata"]["resourceVersion"], "1042");
         assert_eq!(later.value()["spec"]["resourceVersion"], "42");
+    }
+
+    /// The object is nested too deeply for serde_json's `Value`.
+    #[test]
+    fn a_field_selector_decodes_no_other_field() {
+        let deep = "[".repeat(200) + &"]".repeat(200);
+        let stored = format!(r#"{{"metadata":{{}},"spec":{deep},"status":{{"phase":"Bound"}}}}"#);
+        let entry = Entry::decode(&"/k".into(), stored.as_bytes(), 9).unwrap();
+        let selectable = FieldPaths::new(vec!["status.zone".into(), "status.phase".into()]);
+        let matches = |entry: &Entry, selector: &str| {
+            let mut options = ListOptions::parse(&Query::default(), false, &[]).unwrap();
+            options.fields = FieldSelector::parse(selector).unwrap();
+            entry.matches(&options, &selectable)
+        };
+        assert!(matches(&entry, "status.phase=Bound,status.zone="));
+        assert!(!matches(&entry, "status.phase=Pending"));
+        // A longer resourceVersion moves the fields.
+        assert!(matches(&entry.with_revision(1000), "status.phase=Bound"));
+    }
+
+    #[test]
+    fn the_memory_of_an_entry_grows_with_its_labels() {
+        let labels: BTreeMap<_, _> = (0..2000).map(|number| (number.to_string(), "")).collect();
+        let stored = serde_json::json!({"metadata": {"labels": labels}}).to_string();
+        let entry = Entry::decode(&"/k".into(), stored.as_bytes(), 1).unwrap();
+        let keys: usize = labels.keys().map(String::len).sum();
+        assert!(entry.memory() > entry.body.len() + keys);
+        assert!(entry.memory() < 3 * entry.body.len());
     }
 
     #[test]

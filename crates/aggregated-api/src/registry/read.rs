@@ -12,10 +12,13 @@ use imbl::OrdMap;
 use runtime_kit::names::path_segment_errors;
 
 use super::entry::Entry;
+use super::kind_cache::Snapshot;
+use super::reader::{Effort, Reader};
 use super::resource::StoredResource;
 use crate::error::ApiError;
 use crate::options::{ContinueToken, ListOptions, ReadAt};
-use crate::store::{self, Revision};
+use crate::schema::resource_info::ResourceInfo;
+use crate::store::{self, Record, Revision};
 
 /// The fewest objects that are read from the store at a time.
 const MIN_RECORDS_PER_READ: usize = 100;
@@ -26,6 +29,7 @@ type Objects = OrdMap<Arc<str>, Arc<Entry>>;
 
 /// A page of a list.
 pub(crate) struct Page {
+    /// The objects as they are stored. [`listed`](super::resource::AnyResource::listed) makes them ready for the client.
     pub(crate) entries: Vec<Arc<Entry>>,
     pub(crate) revision: Revision,
     pub(crate) continue_token: Option<String>,
@@ -33,12 +37,14 @@ pub(crate) struct Page {
     pub(crate) remaining: Option<usize>,
 }
 
-/// The result of reading a range from the history of the store.
-struct PastObjects {
-    /// The objects of the page, and at least one more if there is another page.
-    objects: Objects,
-    /// The number of all objects in the range. They are counted only for the first page of a list without selectors.
-    total: Option<usize>,
+/// The objects of a page, while they are being selected.
+#[derive(Default)]
+struct Selection {
+    entries: Vec<Arc<Entry>>,
+    /// Whether the page is full, and the range has another object.
+    has_next_page: bool,
+    /// The memory of the entries that are not shared with the cache.
+    own_bytes: usize,
 }
 
 impl dyn StoredResource + '_ {
@@ -61,6 +67,7 @@ impl dyn StoredResource + '_ {
         &self,
         url_namespace: &str,
         options: &ListOptions,
+        reader: &Reader,
     ) -> Result<Page, ApiError> {
         let namespaced = self.info().namespaced;
         let namespace = if namespaced && url_namespace.is_empty() {
@@ -69,24 +76,17 @@ impl dyn StoredResource + '_ {
         } else {
             url_namespace
         };
-        let range = Range::new(self.key_prefix(namespace), options);
-        let result = self.read_range(state_to_read(options), &range).await;
+        let are_names_unique = !namespace.is_empty() || !namespaced;
+        let only_name = options.fields.exact_name().filter(|_| are_names_unique);
+        let range = Range::new(self.key_prefix(namespace), only_name, options, self.info());
+        let result = self.read_range(Arc::new(range), reader).await;
         if let Err(error) = &result
             && error.code() == StatusCode::GONE
             && let Some(token) = &options.continue_from
         {
             return Err(expired_token(token));
         }
-        let mut page = result?;
-        let are_names_unique = !namespace.is_empty() || !namespaced;
-        if options.fields.exact_name().is_some() && are_names_unique {
-            // No other object can have this name.
-            page.continue_token = None;
-        }
-        for entry in &mut page.entries {
-            *entry = self.convert(entry)?;
-        }
-        Ok(page)
+        result
     }
 
     /// Waits until the cache has the state that `read_at` requests.
@@ -111,39 +111,53 @@ impl dyn StoredResource + '_ {
     }
 
     /// Reads a page from the cache, or from the store if the kind has changed since the requested revision.
-    async fn read_range(&self, read_at: ReadAt, range: &Range<'_>) -> Result<Page, ApiError> {
+    async fn read_range(&self, range: Arc<Range>, reader: &Reader) -> Result<Page, ApiError> {
+        let read_at = state_to_read(&range.options);
         self.wait_for(read_at).await?;
-        let snapshot = self.kind_cache().snapshot();
-        let revision = if let ReadAt::Exact(revision) = read_at {
-            revision
-        } else {
-            snapshot.revision
+        let revision_in = |snapshot: &Snapshot| match read_at {
+            ReadAt::Exact(revision) => revision,
+            ReadAt::Latest | ReadAt::Any | ReadAt::NotOlderThan(_) => snapshot.revision,
         };
-        if snapshot.changed > revision {
-            let past = self.read_from_store(revision, range).await?;
-            return Ok(range.page(&past.objects, revision, || past.total));
+        let is_too_new = |snapshot: &Snapshot| snapshot.changed > revision_in(snapshot);
+        let mut snapshot = self.kind_cache().snapshot();
+        let effort = Effort::of(range.entries(&snapshot.objects));
+        if effort == Effort::Large || is_too_new(&snapshot) {
+            // A snapshot keeps objects in memory that have changed since, so none is held while the list waits.
+            drop(snapshot);
+            reader.wait_to_begin().await?;
+            snapshot = self.kind_cache().snapshot();
         }
-        let count_range = || Some(range.entries(&snapshot.objects).count());
-        Ok(range.page(&snapshot.objects, revision, count_range))
+        let revision = revision_in(&snapshot);
+        if is_too_new(&snapshot) {
+            drop(snapshot);
+            return self.read_from_store(revision, range, reader).await;
+        }
+        let in_step = reader.clone();
+        let select = move || range.read_from_cache(&snapshot.objects, revision, &in_step);
+        reader.run(effort, select).await
     }
 
-    /// Reads the objects that a page needs, as they were at `revision`.
+    /// Reads a page as it was at `revision`.
     async fn read_from_store(
         &self,
         revision: Revision,
-        range: &Range<'_>,
-    ) -> Result<PastObjects, store::Error> {
+        range: Arc<Range>,
+        reader: &Reader,
+    ) -> Result<Page, ApiError> {
+        // All objects of the range are counted only for the first page of a list without selectors.
         let needs_total = range.options.continue_from.is_none() && range.options.selects_all();
-        let records_per_read = range
-            .limit
-            .saturating_add(1)
-            .clamp(MIN_RECORDS_PER_READ, MAX_RECORDS_PER_READ);
-        let mut objects = OrdMap::new();
+        let records_per_read = match range.only_key {
+            Some(_) => 1,
+            None => range
+                .limit
+                .saturating_add(1)
+                .clamp(MIN_RECORDS_PER_READ, MAX_RECORDS_PER_READ),
+        };
+        let mut selection = Selection::default();
         let mut all_records = 0;
-        let mut matching_records = 0;
-        let mut has_enough_for_page = false;
-        let mut start = range.start.clone();
-        loop {
+        let mut next_key = Some(range.start.clone());
+        while let Some(start) = next_key.take() {
+            let turn = reader.turn().await?;
             let store = self.store_cache().store();
             let listing = store
                 .list(
@@ -154,28 +168,25 @@ impl dyn StoredResource + '_ {
                 )
                 .await?;
             all_records += listing.records.len();
-            if !has_enough_for_page {
-                for record in &listing.records {
-                    let entry = Entry::decode(&record.key, &record.value, record.mod_revision)
-                        .map_err(|e| store::Error::Corrupt(e.to_string()))?;
-                    if entry.matches(range.options) {
-                        matching_records += 1;
-                    }
-                    objects.insert(Arc::clone(&record.key), Arc::new(entry));
-                }
-                // One object beyond the limit shows that there is another page.
-                has_enough_for_page = matching_records > range.limit;
+            if listing.more && range.only_key.is_none() {
+                next_key = listing.records.last().map(|last| key_after(&last.key));
             }
-            if has_enough_for_page && !needs_total {
+            let cached = self.kind_cache().snapshot().objects;
+            let range = Arc::clone(&range);
+            let select = move || range.select_records(selection, &listing.records, &cached);
+            selection = turn.run(select).await?;
+            reader.hold(&selection.entries, selection.own_bytes)?;
+            if selection.has_next_page && !needs_total {
                 break;
             }
-            match listing.records.last() {
-                Some(last) if listing.more => start = key_after(&last.key),
-                _ => break,
-            }
         }
-        let total = needs_total.then_some(all_records);
-        Ok(PastObjects { objects, total })
+        let in_step = reader.clone();
+        let effort = Effort::of(&selection.entries);
+        let finish = move || {
+            in_step.begin_sending(&selection.entries);
+            Ok(range.page(selection, revision, || needs_total.then_some(all_records)))
+        };
+        reader.run(effort, finish).await
     }
 }
 
@@ -209,21 +220,30 @@ fn expired_token(token: &ContinueToken) -> ApiError {
 }
 
 /// The keys that a list request covers, from the start of its page to the end of the list.
-struct Range<'a> {
+struct Range {
     /// Prefix of all keys, also of earlier pages.
     prefix: String,
     /// First key of the page.
     start: String,
+    /// The only key that can match, if the field selector requires a name.
+    only_key: Option<String>,
     /// The largest number of objects in the page.
     limit: usize,
-    options: &'a ListOptions,
+    options: ListOptions,
+    info: Arc<ResourceInfo>,
 }
 
-impl<'a> Range<'a> {
-    /// The range of a request for the keys with this prefix.
-    fn new(prefix: String, options: &'a ListOptions) -> Self {
+impl Range {
+    /// The range of a request for the keys with this prefix, or for the one with `only_name` after it.
+    fn new(
+        prefix: String,
+        only_name: Option<&str>,
+        options: &ListOptions,
+        info: &Arc<ResourceInfo>,
+    ) -> Self {
         let token = options.continue_from.as_ref();
-        let start = format!("{prefix}{}", token.map_or("", |token| &token.start));
+        let page_start = token.map_or("", |token| token.start.as_str());
+        let start = format!("{prefix}{}", page_start.max(only_name.unwrap_or_default()));
         // As in kube-apiserver, a first page with `resourceVersion=0` ignores the limit.
         let ignores_limit = token.is_none() && matches!(options.read_at, ReadAt::Any);
         let limit = if ignores_limit {
@@ -232,10 +252,12 @@ impl<'a> Range<'a> {
             options.limit.unwrap_or(usize::MAX)
         };
         Self {
+            only_key: only_name.map(|name| format!("{prefix}{name}")),
             prefix,
             start,
             limit,
-            options,
+            options: options.clone(),
+            info: Arc::clone(info),
         }
     }
 
@@ -244,32 +266,90 @@ impl<'a> Range<'a> {
         let start: Arc<str> = self.start.as_str().into();
         objects
             .range::<_, Arc<str>>((Bound::Included(start), Bound::Unbounded))
-            .take_while(|(key, _)| key.starts_with(&self.prefix))
+            .take_while(|(key, _)| self.has_key(key))
             .map(|(_, entry)| entry)
+    }
+
+    /// Whether a key that is not before the start is in the range.
+    fn has_key(&self, key: &str) -> bool {
+        match &self.only_key {
+            Some(only_key) => key == only_key,
+            None => key.starts_with(&self.prefix),
+        }
+    }
+
+    fn read_from_cache(
+        &self,
+        objects: &Objects,
+        revision: Revision,
+        reader: &Reader,
+    ) -> Result<Page, ApiError> {
+        let mut rest = self.entries(objects);
+        let entries: Vec<_> = rest
+            .by_ref()
+            .filter(|entry| entry.matches(&self.options, &self.info.selectable_fields))
+            .take(self.limit)
+            .cloned()
+            .collect();
+        let selection = Selection {
+            has_next_page: entries.len() == self.limit && rest.next().is_some(),
+            entries,
+            own_bytes: 0,
+        };
+        reader.hold(&selection.entries, selection.own_bytes)?;
+        reader.begin_sending(&selection.entries);
+        let count_range = || Some(self.entries(objects).count());
+        Ok(self.page(selection, revision, count_range))
+    }
+
+    /// Adds the records that belong to the page. Those that have not changed since are taken from `cached`.
+    fn select_records(
+        &self,
+        mut selection: Selection,
+        records: &[Record],
+        cached: &Objects,
+    ) -> Result<Selection, ApiError> {
+        for record in records
+            .iter()
+            .take_while(|record| self.has_key(&record.key))
+        {
+            if selection.entries.len() == self.limit {
+                selection.has_next_page = true;
+                break;
+            }
+            let unchanged = cached
+                .get(&record.key)
+                .filter(|entry| entry.revision == record.mod_revision);
+            let entry = match unchanged {
+                Some(entry) => Arc::clone(entry),
+                None => Entry::decode(&record.key, &record.value, record.mod_revision)
+                    .map_err(|e| store::Error::Corrupt(e.to_string()))?
+                    .into(),
+            };
+            if entry.matches(&self.options, &self.info.selectable_fields) {
+                if unchanged.is_none() {
+                    selection.own_bytes += entry.memory();
+                }
+                selection.entries.push(entry);
+            }
+        }
+        Ok(selection)
     }
 
     /// Builds the page. `count_range` returns the number of objects in the range. It is called only if the continue token
     /// does not have the number.
     fn page(
         &self,
-        objects: &Objects,
+        selection: Selection,
         revision: Revision,
         count_range: impl FnOnce() -> Option<usize>,
     ) -> Page {
-        let mut rest = self.entries(objects);
-        let mut entries: Vec<Arc<Entry>> = Vec::new();
-        while entries.len() < self.limit {
-            let Some(entry) = rest.next() else {
-                break;
-            };
-            if entry.matches(self.options) {
-                entries.push(Arc::clone(entry));
-            }
-        }
+        let entries = selection.entries;
         let mut remaining = None;
         let mut continue_token = None;
-        let has_next_page = rest.next().is_some();
-        if has_next_page && let Some(last) = entries.last() {
+        if selection.has_next_page
+            && let Some(last) = entries.last()
+        {
             // With selectors, the number of the remaining objects is not known.
             if self.options.selects_all() {
                 let in_range = self.size_from_token().or_else(count_range);

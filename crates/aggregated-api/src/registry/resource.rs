@@ -12,6 +12,7 @@ use super::context::RequestCtx;
 use super::entry::Entry;
 use super::kind_cache::KindCache;
 use super::read::Page;
+use super::reader::Reader;
 use super::strategy::{
     CreateStrategy, DefaultStrategy, DeleteStrategy, Object, SubresourceStrategy, UnstoredChanges,
     UpdateStrategy,
@@ -242,7 +243,17 @@ pub(crate) trait AnyResource: Send + Sync {
     ) -> Result<Arc<Entry>, ApiError>;
 
     /// A page of the objects in the namespace of the request, or in all namespaces if it has none.
-    async fn list(&self, ctx: &RequestCtx, options: &ListOptions) -> Result<Page, ApiError>;
+    async fn list(
+        &self,
+        ctx: &RequestCtx,
+        options: &ListOptions,
+        reader: &Reader,
+    ) -> Result<Page, ApiError>;
+
+    /// An object of a page, as the client gets it. That is done for one object at a time, because it may make a copy.
+    fn listed(&self, entry: &Arc<Entry>) -> Result<Arc<Entry>, ApiError> {
+        Ok(Arc::clone(entry))
+    }
 
     /// Creates, changes or deletes an object. `name` is empty for a create.
     async fn write(
@@ -318,21 +329,26 @@ impl<T: Object> AnyResource for ServedVersion<T> {
         stored.read_object(&ctx.namespace, name, read_at).await
     }
 
-    async fn list(&self, ctx: &RequestCtx, options: &ListOptions) -> Result<Page, ApiError> {
+    async fn list(
+        &self,
+        ctx: &RequestCtx,
+        options: &ListOptions,
+        reader: &Reader,
+    ) -> Result<Page, ApiError> {
         let stored: &dyn StoredResource = self;
-        let mut page = stored.read_page(&ctx.namespace, options).await?;
-        if let Some(changes) = &self.resource.unstored
-            && changes.may_exist()
-        {
-            for entry in &mut page.entries {
-                let mut object = self.resource.collection.versions.decode(entry)?;
-                changes.apply(&mut object);
-                let value = encode_for_store(&mut object)?;
-                let meta = std::mem::take(object.meta_mut());
-                *entry = self.convert(&stored_entry(&entry.key, value, entry.revision, meta)?)?;
-            }
-        }
-        Ok(page)
+        stored.read_page(&ctx.namespace, options, reader).await
+    }
+
+    fn listed(&self, entry: &Arc<Entry>) -> Result<Arc<Entry>, ApiError> {
+        let unstored = self.resource.unstored.as_ref();
+        let Some(changes) = unstored.filter(|changes| changes.may_exist()) else {
+            return self.convert(entry);
+        };
+        let mut object = self.resource.collection.versions.decode(entry)?;
+        changes.apply(&mut object);
+        let value = encode_for_store(&mut object)?;
+        let meta = std::mem::take(object.meta_mut());
+        self.convert(&stored_entry(&entry.key, value, entry.revision, meta)?)
     }
 
     async fn write(

@@ -4,7 +4,6 @@
 //! from the store, if the cache no longer has them; and the changes from the cache. In between come bookmarks, which are
 //! events that only tell the client which revision it has reached.
 
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::entry::Entry;
-use super::kind_cache::{Change, ChangeKind, Snapshot};
+use super::kind_cache::{Change, ChangeKind};
+use super::reader::Reader;
 use super::resource::StoredResource;
 use super::store_history::{StoreHistory, too_old};
 use crate::error::ApiError;
@@ -42,7 +42,7 @@ pub(crate) enum WatchEvent<'a> {
 
 /// The state of one client's watch. It goes through these phases, and skips those that it does not need:
 ///
-/// 1. While `initial` is set, it sends the existing objects. Then it sends their bookmark, if that is due.
+/// 1. It sends the bookmark after the initial events, if that is due. [`Self::start`] has returned their objects.
 /// 2. While `store_history` is set, it sends old changes from the store.
 /// 3. It sends the changes from the cache, and waits for more. That lasts until the time `end`, a shutdown or an error.
 pub(crate) struct Watcher {
@@ -54,11 +54,10 @@ pub(crate) struct Watcher {
     options: ListOptions,
     /// Wakes the watch when an object of its kind changes.
     changed: watch::Receiver<()>,
-    /// The client has got every change up to this revision. In phase 1, it is already the revision of the initial events.
+    /// The client has got every change up to this revision. At first, it is the revision of the initial events.
     sent_until: Revision,
     /// An error that is sent as the only event.
     start_error: Option<ApiError>,
-    initial: Option<InitialState>,
     /// Changes that are older than the history in the cache. `None` when all of them are sent.
     store_history: Option<StoreHistory>,
     /// Whether the bookmark after the initial events is still to be sent.
@@ -74,18 +73,12 @@ pub(crate) struct Watcher {
     ended: bool,
 }
 
-/// The initial events that are not sent yet.
-struct InitialState {
-    snapshot: Snapshot,
-    /// Key of the last object that was sent; at first the prefix.
-    after: Arc<str>,
-}
-
 /// Where a watch begins.
 struct Beginning {
     /// The watch sends the changes after this revision.
     revision: Revision,
-    initial: Option<InitialState>,
+    /// The objects of the initial events.
+    initial: Vec<Arc<Entry>>,
     /// An error that the client gets as an event.
     error: Option<ApiError>,
 }
@@ -94,22 +87,30 @@ impl Beginning {
     /// Waits until the cache has the state that the client has requested, and begins there.
     async fn wait_for(
         resource: &dyn StoredResource,
-        prefix: &str,
+        namespace: &str,
         options: &ListOptions,
+        reader: &Reader,
     ) -> Result<Self, ApiError> {
         if options.initial_events {
-            // As in kube-apiserver, this error is sent as an event.
-            let error = resource.wait_for(options.read_at).await.err();
-            let snapshot = resource.kind_cache().snapshot();
-            let revision = snapshot.revision;
-            let initial = InitialState {
-                snapshot,
-                after: prefix.into(),
+            if let Err(error) = resource.wait_for(options.read_at).await {
+                // As in kube-apiserver, this error is sent as an event.
+                return Ok(Self {
+                    revision: resource.kind_cache().snapshot().revision,
+                    initial: Vec::new(),
+                    error: Some(error),
+                });
+            }
+            let unpaged = ListOptions {
+                read_at: ReadAt::Any,
+                limit: None,
+                continue_from: None,
+                ..options.clone()
             };
+            let page = resource.read_page(namespace, &unpaged, reader).await?;
             return Ok(Self {
-                revision,
-                initial: Some(initial),
-                error,
+                revision: page.revision,
+                initial: page.entries,
+                error: None,
             });
         }
         let revision = match options.read_at {
@@ -121,47 +122,49 @@ impl Beginning {
         };
         Ok(Self {
             revision,
-            initial: None,
+            initial: Vec::new(),
             error: None,
         })
     }
 }
 
 impl Watcher {
-    /// Starts a watch of the objects in `namespace`, or in all namespaces if it is empty.
+    /// Starts a watch of the objects in `namespace`, or in all namespaces if it is empty. It also returns the objects of the
+    /// initial events, which the caller sends first.
     ///
     /// # Errors
-    /// The cache does not reach the state that the watch begins with.
+    /// The cache does not reach the state that the watch begins with, or the user has too many unread lists.
     pub(crate) async fn start(
         resource: Arc<dyn StoredResource>,
         namespace: &str,
         options: ListOptions,
         clock: Arc<dyn Clock>,
         shutdown: CancellationToken,
-    ) -> Result<Self, ApiError> {
+        reader: &Reader,
+    ) -> Result<(Self, Vec<Arc<Entry>>), ApiError> {
         let prefix = resource.key_prefix(namespace);
         let Beginning {
             revision: sent_until,
             initial,
             error: start_error,
-        } = Beginning::wait_for(&*resource, &prefix, &options).await?;
+        } = Beginning::wait_for(&*resource, namespace, &options, reader).await?;
         let now = clock.elapsed();
         let end = now + options.watch_timeout.unwrap_or_else(random_duration);
-        let is_in_cache = initial.is_some() || resource.kind_cache().has_history_after(sent_until);
+        let is_in_cache =
+            options.initial_events || resource.kind_cache().has_history_after(sent_until);
         let store_history = if is_in_cache {
             None
         } else {
             let store = resource.store_cache().store();
             Some(StoreHistory::new(&**store, &prefix, sent_until))
         };
-        Ok(Self {
+        let watcher = Self {
             store_history,
             is_initial_bookmark_due: options.initial_events && options.bookmarks,
             changed: resource.kind_cache().subscribe(),
             prefix,
             sent_until,
             start_error,
-            initial,
             end,
             next_bookmark: next_bookmark(now, end),
             last_bookmark: sent_until,
@@ -170,7 +173,8 @@ impl Watcher {
             resource,
             clock,
             shutdown,
-        })
+        };
+        Ok((watcher, initial))
     }
 
     /// Waits for the next events, which all come from one phase, and calls `send` for each of them. If `send` was not
@@ -184,10 +188,6 @@ impl Watcher {
             self.fail(&error, send);
         }
         while !self.ended {
-            let sent_objects = self.send_initial_objects(send);
-            if sent_objects {
-                return;
-            }
             if self.is_initial_bookmark_due {
                 self.send_initial_bookmark(send);
                 return;
@@ -240,8 +240,7 @@ impl Watcher {
     pub(crate) fn is_up_to_date(&self) -> bool {
         let next = self.resource.kind_cache().changes_after(self.sent_until, 1);
         let has_sent_all_changes = next.is_ok_and(|next| next.changes.is_empty());
-        let has_sent_initial_events = self.initial.is_none() && !self.is_initial_bookmark_due;
-        has_sent_initial_events && has_sent_all_changes && !self.ended
+        !self.is_initial_bookmark_due && has_sent_all_changes && !self.ended
     }
 
     /// Sends an error, which ends the watch.
@@ -281,35 +280,6 @@ impl Watcher {
             ends_initial_events: false,
         });
         true
-    }
-
-    /// Sends the next initial events, and returns whether it sent any. Clears `initial` once all are sent.
-    fn send_initial_objects(&mut self, send: &mut impl FnMut(WatchEvent<'_>) -> bool) -> bool {
-        let Some(mut initial) = self.initial.take() else {
-            return false;
-        };
-        let mut sent_any = false;
-        let mut resume_after = None;
-        let rest = (Bound::Excluded(&initial.after), Bound::Unbounded);
-        for (key, entry) in initial.snapshot.objects.range::<_, Arc<str>>(rest) {
-            if !key.starts_with(&self.prefix) {
-                break;
-            }
-            if !entry.matches(&self.options) {
-                continue;
-            }
-            sent_any = true;
-            let wants_more = send(WatchEvent::Object(ChangeKind::Added, entry));
-            if !wants_more {
-                resume_after = Some(Arc::clone(key));
-                break;
-            }
-        }
-        if let Some(after) = resume_after {
-            initial.after = after;
-            self.initial = Some(initial);
-        }
-        sent_any
     }
 
     /// Sends the next changes from the store, until the history in the cache has all later ones. Returns whether it sent
@@ -389,13 +359,14 @@ impl Watcher {
         if !entry.key.starts_with(&self.prefix) {
             return None;
         }
+        let selectable = &self.resource.info().selectable_fields;
         let is_deleted = change.kind == ChangeKind::Deleted;
-        let matches_now = !is_deleted && entry.matches(&self.options);
+        let matches_now = !is_deleted && entry.matches(&self.options, selectable);
         // The client knows the object only if its previous state matched.
         let known_state = change
             .previous
             .as_ref()
-            .filter(|previous| previous.matches(&self.options));
+            .filter(|previous| previous.matches(&self.options, selectable));
         match known_state {
             None if matches_now => Some((ChangeKind::Added, Arc::clone(entry))),
             None => None,

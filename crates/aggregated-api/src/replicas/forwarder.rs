@@ -1,7 +1,7 @@
 //! Forwards a client's request to the leader, which is the one replica of the server that can handle it.
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, USER_AGENT};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
 use http::request::Parts;
 use http::{Request, Response, Uri};
 use http_body_util::Full;
@@ -15,8 +15,9 @@ use super::{BoxError, Leader, Replica, Replication};
 use crate::auth::{Attributes, Origin, User};
 
 /// The headers of the client's request that the leader gets, because its handlers read them. All others are left out.
-const FORWARDED_HEADERS: [HeaderName; 4] = [
+const FORWARDED_HEADERS: [HeaderName; 5] = [
     ACCEPT,
+    ACCEPT_ENCODING,
     CONTENT_TYPE,
     USER_AGENT,
     HeaderName::from_static("audit-id"),

@@ -10,8 +10,9 @@ use serde_json::{Value, json};
 use super::openapi::{add_merge_rules, collapse};
 use super::scale::ScalePaths;
 use super::structural::{Schema, SchemaError};
-use super::table::{Column, ColumnError};
+use super::table::{ColumnError, Columns};
 use crate::apply::Shape;
+use crate::codec::field_paths::FieldPaths;
 use crate::error::GroupResource;
 
 /// Keys of served objects in the store: `/registry/<group>/<resource>/[<namespace>/]<name>`.
@@ -74,9 +75,9 @@ pub(crate) struct ResourceInfo {
     pub(crate) schema: Schema,
     /// How server-side apply merges objects.
     pub(crate) shape: Shape,
-    pub(crate) columns: Vec<Column>,
+    pub(crate) columns: Columns,
     /// Fields for selectors, such as `status.healthy`.
-    pub(crate) selectable_fields: Vec<String>,
+    pub(crate) selectable_fields: FieldPaths,
     /// `<group>/<version>`.
     pub(crate) api_version: String,
     /// The declared schema of spec and status, for the OpenAPI documents.
@@ -113,12 +114,11 @@ impl ResourceInfo {
             kind: kind.clone(),
             error,
         })?;
-        let columns = Column::all(version.additional_printer_columns.unwrap_or_default()).map_err(
-            |error| InvalidResource::Column {
+        let columns = Columns::new(version.additional_printer_columns.unwrap_or_default())
+            .map_err(|error| InvalidResource::Column {
                 kind: kind.clone(),
                 error,
-            },
-        )?;
+            })?;
         let selectable = version
             .selectable_fields
             .unwrap_or_default()
@@ -141,7 +141,7 @@ impl ResourceInfo {
             schema,
             shape: Shape::of(&whole),
             columns,
-            selectable_fields: selectable.collect(),
+            selectable_fields: FieldPaths::new(selectable.collect()),
             openapi,
             kind,
         })

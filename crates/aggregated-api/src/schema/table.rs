@@ -1,12 +1,17 @@
-//! Builds the tables that `kubectl get` prints, from the printer columns of a kind.
+//! Builds the tables that `kubectl get` prints, from the printer columns of a kind. A row is made from parts of
+//! the object's JSON, so the object is not decoded.
+
+use std::borrow::Cow;
 
 use jiff::Timestamp;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceColumnDefinition;
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json_path::JsonPath;
 
 use super::age::human_age;
+use crate::codec::field_paths::FieldPaths;
 use crate::codec::negotiate::{IncludeObject, MetaVersion};
 
 /// Why a column cannot be used.
@@ -18,11 +23,21 @@ pub struct ColumnError {
     why: String,
 }
 
-/// A column of a kind's tables.
+/// The columns of a kind's tables.
 #[derive(Debug)]
-pub(crate) struct Column {
+pub(crate) struct Columns {
+    columns: Vec<Column>,
+    /// The field that each column reads, and then `metadata`.
+    fields: FieldPaths,
+}
+
+#[derive(Debug)]
+struct Column {
     definition: ColumnDefinition,
-    path: JsonPath,
+    /// The plain beginning of the column's path, such as `status.conditions`.
+    field: String,
+    /// The rest of the path, such as a filter, which is evaluated on that field.
+    query: Option<JsonPath>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -35,12 +50,74 @@ struct ColumnDefinition {
     priority: i32,
 }
 
-impl Column {
+/// A `Table` of `meta.k8s.io`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Table<'a> {
+    kind: &'static str,
+    api_version: &'static str,
+    metadata: Value,
+    column_definitions: Option<Vec<&'a ColumnDefinition>>,
+    rows: Vec<Row<'a>>,
+}
+
+impl Table<'_> {
+    /// Leaves out the column definitions, which a watch sends only in its first event.
+    pub(crate) fn omit_definitions(&mut self) {
+        self.column_definitions = None;
+    }
+}
+
+/// The row of one object.
+#[derive(Serialize)]
+pub(crate) struct Row<'a> {
+    cells: Vec<Cow<'a, RawValue>>,
+    object: Option<Included<'a>>,
+}
+
+/// What a row contains of its object.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Included<'a> {
+    Object(&'a RawValue),
+    Metadata(PartialMetadata<'a>),
+}
+
+/// The `PartialObjectMetadata` of an object. It is not cached, because the garbage collector of Kubernetes asks for every
+/// object in this form, and the copies would take over half as much memory as the objects.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PartialMetadata<'a> {
+    kind: &'static str,
+    api_version: &'static str,
+    metadata: &'a RawValue,
+}
+
+impl<'a> PartialMetadata<'a> {
+    /// Finds the metadata in the JSON of an object.
+    pub(crate) fn of(object: &'a [u8], version: MetaVersion) -> serde_json::Result<Self> {
+        #[derive(Deserialize)]
+        struct Object<'a> {
+            #[serde(borrow)]
+            metadata: &'a RawValue,
+        }
+        let Object { metadata } = serde_json::from_slice(object)?;
+        Ok(Self::new(metadata, version))
+    }
+
+    fn new(metadata: &'a RawValue, version: MetaVersion) -> Self {
+        Self {
+            kind: "PartialObjectMetadata",
+            api_version: version.api_version(),
+            metadata,
+        }
+    }
+}
+
+impl Columns {
     /// Parses the declared columns. As for CustomResourceDefinitions, adds a name column, and an age column if none is
     /// declared.
-    pub(crate) fn all(
-        declared: Vec<CustomResourceColumnDefinition>,
-    ) -> Result<Vec<Self>, ColumnError> {
+    pub(crate) fn new(declared: Vec<CustomResourceColumnDefinition>) -> Result<Self, ColumnError> {
         let name = CustomResourceColumnDefinition {
             name: "Name".to_owned(),
             type_: "string".to_owned(),
@@ -62,17 +139,79 @@ impl Column {
         } else {
             declared
         };
-        std::iter::once(name).chain(rest).map(Self::parse).collect()
+        let columns: Vec<_> = std::iter::once(name)
+            .chain(rest)
+            .map(Column::parse)
+            .collect::<Result<_, _>>()?;
+        let fields = columns
+            .iter()
+            .map(|column| column.field.clone())
+            .chain(["metadata".to_owned()])
+            .collect();
+        Ok(Self {
+            columns,
+            fields: FieldPaths::new(fields),
+        })
     }
 
+    /// The row for the JSON of an object. `now` is used to compute ages.
+    pub(crate) fn row<'a>(
+        &self,
+        object: &'a [u8],
+        version: MetaVersion,
+        include: IncludeObject,
+        now: Timestamp,
+    ) -> serde_json::Result<Row<'a>> {
+        let mut fields = self.fields.find(object)?;
+        let metadata = fields.pop().flatten();
+        let cells = self
+            .columns
+            .iter()
+            .zip(fields)
+            .map(|(column, field)| column.cell(field, now))
+            .collect::<Result<_, _>>()?;
+        let object = match include {
+            IncludeObject::None => None,
+            IncludeObject::Metadata => {
+                metadata.map(|metadata| Included::Metadata(PartialMetadata::new(metadata, version)))
+            },
+            IncludeObject::Object => Some(Included::Object(serde_json::from_slice(object)?)),
+        };
+        Ok(Row { cells, object })
+    }
+
+    pub(crate) fn table<'a>(
+        &'a self,
+        version: MetaVersion,
+        metadata: Value,
+        rows: Vec<Row<'a>>,
+    ) -> Table<'a> {
+        let definitions = self.columns.iter().map(|column| &column.definition);
+        Table {
+            kind: "Table",
+            api_version: version.api_version(),
+            metadata,
+            column_definitions: Some(definitions.collect()),
+            rows,
+        }
+    }
+}
+
+impl Column {
     fn parse(declared: CustomResourceColumnDefinition) -> Result<Self, ColumnError> {
-        let path =
-            JsonPath::parse(&format!("${}", declared.json_path)).map_err(|e| ColumnError {
+        let parse = |path: &str| {
+            JsonPath::parse(&format!("${path}")).map_err(|e| ColumnError {
                 name: declared.name.clone(),
                 path: declared.json_path.clone(),
                 why: e.to_string(),
-            })?;
+            })
+        };
+        parse(&declared.json_path)?;
+        let (field, rest) = split_path(&declared.json_path);
+        let query = (!rest.is_empty()).then(|| parse(rest)).transpose()?;
         Ok(Self {
+            field: field.to_owned(),
+            query,
             definition: ColumnDefinition {
                 name: declared.name,
                 ty: declared.type_,
@@ -80,91 +219,73 @@ impl Column {
                 description: declared.description.unwrap_or_default(),
                 priority: declared.priority.unwrap_or_default(),
             },
-            path,
         })
     }
 
-    /// The value of this column for an object. A date is shown as its age at the time `now`.
-    fn cell(&self, object: &Value, now: Timestamp) -> Value {
-        let found: Vec<_> = self.path.query(object).into_iter().collect();
-        let Some(first) = found.first() else {
+    /// The cell for an object that has this JSON in [`Self::field`]. A date is shown as its age at the time `now`.
+    fn cell<'a>(
+        &self,
+        field: Option<&'a RawValue>,
+        now: Timestamp,
+    ) -> serde_json::Result<Cow<'a, RawValue>> {
+        let text = |text: &str| to_raw_value(text).map(Cow::Owned);
+        let Some(found) = self.first_match(field)? else {
             // The object of a watch's bookmark event has no name, so its name is shown as empty.
             let is_name_column = self.definition.format == "name";
             return if is_name_column {
-                Value::from("")
+                text("")
             } else {
-                Value::Null
+                Ok(Cow::Borrowed(RawValue::NULL))
             };
         };
         match self.definition.ty.as_str() {
-            "integer" | "number" | "boolean" => (*first).clone(),
-            "date" => {
-                let then = first.as_str().and_then(|text| text.parse().ok());
-                then.map_or_else(
-                    || Value::from("<invalid>"),
-                    |then| Value::from(human_age(then, now)),
-                )
+            "integer" | "number" | "boolean" => Ok(found),
+            "date" => match serde_json::from_str(found.get()) {
+                Ok(then) => text(&human_age(then, now)),
+                Err(_) => text("<invalid>"),
             },
-            _ => Value::from(
-                first
-                    .as_str()
-                    .map_or_else(|| first.to_string(), ToOwned::to_owned),
-            ),
+            _ if found.get().starts_with('"') => Ok(found),
+            _ => text(found.get()),
         }
+    }
+
+    /// The first value that the column's path selects.
+    fn first_match<'a>(
+        &self,
+        field: Option<&'a RawValue>,
+    ) -> serde_json::Result<Option<Cow<'a, RawValue>>> {
+        let (Some(query), Some(field)) = (&self.query, field) else {
+            return Ok(field.map(Cow::Borrowed));
+        };
+        let decoded: Value = serde_json::from_str(field.get())?;
+        let first = query.query(&decoded).first();
+        Ok(first.map(to_raw_value).transpose()?.map(Cow::Owned))
     }
 }
 
-/// Annotation of the bookmark after the initial events of a watch.
-pub(crate) const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
-
-/// `PartialObjectMetadata` of an object.
-pub(crate) fn partial_metadata(object: &Value, version: MetaVersion) -> Value {
-    json!({
-        "kind": "PartialObjectMetadata",
-        "apiVersion": version.api_version(),
-        "metadata": object.get("metadata").cloned().unwrap_or_else(|| json!({})),
-    })
-}
-
-/// A table with one row for each object. `now` is used to compute ages. `with_definitions` adds the column definitions,
-/// which a watch sends only in its first event. The bookmark after the initial events of a watch always includes its
-/// metadata, because clients recognise it by its annotation.
-pub(crate) fn table(
-    version: MetaVersion,
-    columns: &[Column],
-    objects: Vec<Value>,
-    metadata: &Value,
-    include: IncludeObject,
-    now: Timestamp,
-    with_definitions: bool,
-) -> Value {
-    let definitions: Vec<_> = columns.iter().map(|c| &c.definition).collect();
-    let rows: Vec<_> = objects
-        .into_iter()
-        .map(|object| {
-            let cells: Vec<_> = columns.iter().map(|c| c.cell(&object, now)).collect();
-            let ends_initial_events = object["metadata"]["annotations"]
-                .get(INITIAL_EVENTS_END)
-                .is_some();
-            let included = match include {
-                IncludeObject::Object => object,
-                IncludeObject::None if !ends_initial_events => Value::Null,
-                IncludeObject::None | IncludeObject::Metadata => partial_metadata(&object, version),
-            };
-            json!({"cells": cells, "object": included})
-        })
-        .collect();
-    json!({
-        "kind": "Table",
-        "apiVersion": version.api_version(),
-        "metadata": metadata,
-        "columnDefinitions": if with_definitions { json!(definitions) } else { Value::Null },
-        "rows": rows,
-    })
+/// Splits a JSONPath such as `.status.conditions[0].type` into the field `status.conditions` and the rest `[0].type`.
+fn split_path(path: &str) -> (&str, &str) {
+    // With `$`, a filter can refer to any other field.
+    if path.contains('$') {
+        return ("", path);
+    }
+    let mut rest = path;
+    while let Some(after_dot) = rest.strip_prefix('.') {
+        let after_name = after_dot.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
+        let has_name = after_name.len() < after_dot.len();
+        if !has_name || !(after_name.is_empty() || after_name.starts_with(['.', '['])) {
+            break;
+        }
+        rest = after_name;
+    }
+    let field = path.strip_suffix(rest).unwrap_or_default();
+    (field.trim_start_matches('.'), rest)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn column(path: &str, ty: &str) -> CustomResourceColumnDefinition {
@@ -176,66 +297,79 @@ mod tests {
         }
     }
 
+    fn row(columns: Vec<CustomResourceColumnDefinition>, object: &Value) -> Value {
+        let object = object.to_string();
+        let now = Timestamp::from_second(90).unwrap();
+        let columns = Columns::new(columns).unwrap();
+        let row = columns.row(
+            object.as_bytes(),
+            MetaVersion::V1,
+            IncludeObject::Metadata,
+            now,
+        );
+        serde_json::to_value(row.unwrap()).unwrap()
+    }
+
+    fn object() -> Value {
+        json!({
+            "metadata": {"name": "x", "creationTimestamp": "1970-01-01T00:00:00Z", "labels": {"a.b/c": "d"}},
+            "spec": {"type": "Bound"},
+            "status": {"active": 0, "conditions": [{"type": "Other", "status": "False"}, {"type": "Bound", "status": "True"}]},
+        })
+    }
+
     #[test]
     fn cells_have_the_declared_paths_and_types() {
-        let columns = Column::all(vec![
+        let columns = vec![
             column(".status.active", "integer"),
             column(r#".status.conditions[?(@.type=="Bound")].status"#, "string"),
             column(".status.absent", "string"),
             column(".metadata.creationTimestamp", "date"),
-        ])
-        .unwrap();
-        let object = json!({
-            "metadata": {"name": "x", "creationTimestamp": "1970-01-01T00:00:00Z"},
-            "status": {"active": 0, "conditions": [{"type": "Other", "status": "False"}, {"type": "Bound", "status": "True"}]},
-        });
-        let with_definitions = true;
-        let table = table(
-            MetaVersion::V1,
-            &columns,
-            vec![object],
-            &json!({"resourceVersion": "7"}),
-            IncludeObject::Metadata,
-            Timestamp::from_second(90).unwrap(),
-            with_definitions,
-        );
+            column(".status.active", "date"),
+            column(".status.active", "string"),
+            column(".spec", "string"),
+        ];
+        let row = row(columns, &object());
         assert_eq!(
-            table["rows"][0]["cells"],
-            json!(["x", 0, "True", null, "90s"])
+            row["cells"],
+            json!([
+                "x",
+                0,
+                "True",
+                null,
+                "90s",
+                "<invalid>",
+                "0",
+                r#"{"type":"Bound"}"#
+            ])
         );
-        assert_eq!(table["rows"][0]["object"]["kind"], "PartialObjectMetadata");
-        assert_eq!(table["columnDefinitions"][0]["format"], "name");
+        assert_eq!(row["object"]["kind"], "PartialObjectMetadata");
+        assert_eq!(row["object"]["metadata"], object()["metadata"]);
     }
 
     #[test]
-    fn the_bookmark_after_the_initial_events_always_has_its_annotation() {
-        let columns = Column::all(Vec::new()).unwrap();
-        for (annotations, included_kind) in [
-            (json!({}), Value::Null),
-            (
-                json!({INITIAL_EVENTS_END: "true"}),
-                json!("PartialObjectMetadata"),
-            ),
+    fn a_cell_has_the_first_value_that_its_path_selects_in_the_whole_object() {
+        let object = object();
+        for path in [
+            ".status.conditions[1].type",
+            ".status.conditions[*].type",
+            ".status.conditions[?(@.type==$.spec.type)].status",
+            ".status..type",
+            "..name",
+            ".spec.*",
+            ".metadata.labels['a.b/c']",
+            "['spec'].type",
+            ".status.absent[0]",
         ] {
-            let bookmark = json!({"metadata": {"annotations": annotations}});
-            let with_definitions = false;
-            let table = table(
-                MetaVersion::V1Beta1,
-                &columns,
-                vec![bookmark],
-                &json!({}),
-                IncludeObject::None,
-                Timestamp::UNIX_EPOCH,
-                with_definitions,
-            );
-            assert_eq!(table["apiVersion"], "meta.k8s.io/v1beta1");
-            assert_eq!(table["rows"][0]["cells"], json!(["", null]));
-            assert_eq!(table["rows"][0]["object"]["kind"], included_kind);
+            let parsed = JsonPath::parse(&format!("${path}")).unwrap();
+            let expected = parsed.query(&object).first().unwrap_or(&Value::Null);
+            let row = row(vec![column(path, "string")], &object);
+            assert_eq!(&row["cells"][1], expected, "{path}");
         }
     }
 
     #[test]
     fn an_invalid_path_is_refused() {
-        assert!(Column::all(vec![column(".status[", "string")]).is_err());
+        assert!(Columns::new(vec![column(".status[", "string")]).is_err());
     }
 }

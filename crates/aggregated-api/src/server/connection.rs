@@ -37,7 +37,7 @@ use super::{
 };
 use crate::auth::PeerCertificates;
 use crate::http::WebSocketSlot;
-use crate::http::request::ShutdownToken;
+use crate::http::request::{FiniteStream, ShutdownToken};
 
 /// How long a connection without requests may take to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,8 +106,9 @@ impl RequestHooks {
         }
         let timer =
             ResponseTimer::of_stream().unwrap_or_else(|| Arc::clone(&self.connection_timer));
-        // Watches and other streams have no known size, and may take any time.
-        if response.body().size_hint().exact().is_some() {
+        // Watches and other endless streams may take any time.
+        let has_known_size = response.body().size_hint().exact().is_some();
+        if has_known_size || response.extensions().get::<FiniteStream>().is_some() {
             timer.start(self.response_timeout);
         }
         response.map(|body| TrackedBody::new(body, timer, open_request))

@@ -11,7 +11,7 @@ pub struct Limits {
     pub header_read_timeout: Duration,
     /// How long an HTTP/2 connection may be idle.
     pub idle_timeout: Duration,
-    /// How long a client may take to read a response, except for streams such as watches. On a WebSocket, it applies to
+    /// How long a client may take to read a response, except for endless ones such as watches. On a WebSocket, it applies to
     /// each write.
     pub response_timeout: Duration,
     /// The largest size of the headers of a request.

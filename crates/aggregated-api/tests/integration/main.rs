@@ -23,6 +23,7 @@ mod etcd_replicas;
 mod etcd_store;
 mod field_selectors;
 mod flunders;
+mod long_lists;
 mod outage;
 mod redb_crash;
 mod refusals;

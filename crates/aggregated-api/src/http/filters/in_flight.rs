@@ -2,14 +2,13 @@
 //!
 //! - [`limit_requests_in_flight`] limits concurrent reads, concurrent writes, and the memory of request bodies. It is also
 //!   the place where the body of a write is read, so later filters and the handlers find it in memory.
-//! - [`limit_unread_responses`] limits the memory of large responses that clients have not read yet.
+//! - [`limit_unread_responses`] limits the memory of large responses that clients have not read yet. A list that is
+//!   streamed counts towards the same limit through [`Readers`].
 //!
 //! The second filter is further out in the chain, where the user is not known. So the first one names the user in the
-//! response, as its [`Reader`].
+//! response, as its [`Recipient`].
 //!
 //! Each of the four limits is a [`Limit`], of which nobody may hold more than is still free. So one user alone gets half.
-
-mod limit;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,11 +25,12 @@ use http::header::{HeaderValue, RETRY_AFTER};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 
-use self::limit::{Limit, Usage};
 use crate::auth::{User, is_always_allowed};
 use crate::error::ApiError;
 use crate::http::health::text;
-use crate::http::request::RequestInfo;
+use crate::http::request::{FiniteStream, RequestInfo};
+use crate::limit::{Limit, Usage, too_many_unread_responses, try_again_later};
+use crate::registry::reader::Readers;
 
 /// Concurrent requests that only read, without watches. The default of kube-apiserver's `--max-requests-inflight`.
 const MAX_READS: usize = 400;
@@ -41,7 +41,7 @@ const MAX_BODIES_BYTES: usize = 64 << 20;
 /// Bytes of one request body.
 const MAX_BODY_BYTES: usize = 3 << 20;
 /// Bytes of all large responses that clients have not read yet.
-const MAX_RESPONSES_BYTES: usize = 128 << 20;
+const MAX_RESPONSES_BYTES: usize = 64 << 20;
 /// The size in bytes up to which a response does not count towards [`MAX_RESPONSES_BYTES`].
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
 /// Estimated memory of a request without its body, in bytes.
@@ -97,8 +97,11 @@ pub(in crate::http) async fn limit_requests_in_flight(
     // Both guards must be held until here, because dropping them releases what the request uses.
     drop(request_usage);
     drop(body_usage);
+    if info.verb() != "watch" && response.body().size_hint().exact().is_none() {
+        response.extensions_mut().insert(FiniteStream);
+    }
     if matches!(info.verb(), "get" | "list") {
-        response.extensions_mut().insert(Reader(user));
+        response.extensions_mut().insert(Recipient(user));
     }
     Ok(response)
 }
@@ -106,7 +109,7 @@ pub(in crate::http) async fn limit_requests_in_flight(
 /// The user of a get or list. It is put into the extensions of the response, so that [`limit_unread_responses`] knows whom
 /// to charge.
 #[derive(Clone)]
-struct Reader(Arc<User>);
+struct Recipient(Arc<User>);
 
 /// Counts the memory of large responses until clients have read them. Responds with 429 if there are too many.
 ///
@@ -118,7 +121,7 @@ pub(in crate::http) async fn limit_unread_responses(
 ) -> Result<Response, ApiError> {
     let mut response = next.run(request).await;
     match response.extensions_mut().remove() {
-        Some(Reader(user)) => limit_response(response, in_flight.response_bytes.usage_of(&user)),
+        Some(Recipient(user)) => limit_response(response, in_flight.response_bytes.usage_of(&user)),
         None => Ok(response),
     }
 }
@@ -134,9 +137,7 @@ fn limit_response(response: Response, mut held: Usage) -> Result<Response, ApiEr
         return Ok(response);
     };
     if !held.try_grow(size) {
-        return Err(try_again_later(
-            "too many large responses have not been read yet; try again later",
-        ));
+        return Err(too_many_unread_responses());
     }
     Ok(response.map(|body| Body::new(HeldBody { body, _held: held })))
 }
@@ -198,11 +199,6 @@ fn hold_body_bytes(held: &mut Usage, bytes: usize) -> Result<(), ApiError> {
     ))
 }
 
-/// The 429 for a limit of memory.
-fn try_again_later(message: &str) -> ApiError {
-    ApiError::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message).retry_after(1)
-}
-
 /// The 429 for a limit of concurrent requests. It is plain text, and no `Status`.
 fn too_many_requests() -> Response {
     let body = "Too many requests, please try again later.\n".to_owned();
@@ -210,6 +206,13 @@ fn too_many_requests() -> Response {
     let headers = response.headers_mut();
     headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
     response
+}
+
+impl InFlightLimits {
+    /// The threads for lists, with the limit on unread responses as their memory.
+    pub(in crate::http) fn readers(&self) -> Readers {
+        Readers::new(Arc::clone(&self.response_bytes))
+    }
 }
 
 impl Default for InFlightLimits {

@@ -8,6 +8,8 @@
 //! - They call one of the `adopt_*` methods before they write, because these put `dryRun` into the context. Without that, a
 //!   dry run would really write.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
@@ -18,13 +20,16 @@ use crate::codec::negotiate::{Representation, View, body_format};
 use crate::codec::patch::{Patch, PatchFormat, decode_json_patch, decode_manifest};
 use crate::error::ApiError;
 use crate::http::body::{check_subresource_body, delete_options};
-use crate::http::response::{HandlerResult, list, object, value};
+use crate::http::compress::accepts_gzip;
+use crate::http::list::ListResponse;
+use crate::http::response::{HandlerResult, object, value};
 use crate::options::{
     DeleteOptions, FieldValidation, ListOptions, Query, ReadAt, WriteOptions, field_manager,
     parse_revision,
 };
 use crate::registry::context::RequestCtx;
 use crate::registry::entry::Entry;
+use crate::registry::reader::Readers;
 use crate::registry::resource::AnyResource;
 use crate::registry::write::{Change, Manifest, Part, WriteRequest, WriteResponse};
 use crate::schema::discovery::ServedSubresource;
@@ -33,7 +38,8 @@ use crate::schema::scale;
 
 /// One request, whose path and verb have been checked.
 pub(super) struct Call<'a> {
-    pub(super) resource: &'a dyn AnyResource,
+    pub(super) resource: &'a Arc<dyn AnyResource>,
+    pub(super) readers: &'a Readers,
     pub(super) namespaces: &'a dyn NamespaceLifecycle,
     /// Empty for a collection.
     pub(super) name: &'a str,
@@ -60,11 +66,12 @@ impl Call<'_> {
             ("create", Some(subresource)) => self.create_subresource(subresource).await,
             ("create", None) => self.create().await,
             ("get", _) => self.get().await,
-            ("list", _) => self.list().await,
+            // The boxes keep the state of a list out of the memory of other requests.
+            ("list", _) => Box::pin(self.list()).await,
             ("update", _) => self.update().await,
             ("patch", _) => self.patch().await,
             ("delete", _) => self.delete().await,
-            ("deletecollection", _) => self.delete_collection().await,
+            ("deletecollection", _) => Box::pin(self.delete_collection()).await,
             _ => Err(ApiError::method_not_allowed()),
         }
     }
@@ -83,8 +90,9 @@ impl Call<'_> {
     async fn list(&self) -> HandlerResult {
         let representation = self.representation.clone()?;
         let options = self.list_options()?;
-        let page = self.resource.list(&self.ctx, &options).await?;
-        list(&page, self.resource.info(), representation, self.ctx.now)
+        let reader = self.readers.reader(&self.ctx.user);
+        let page = self.resource.list(&self.ctx, &options, &reader).await?;
+        self.list_response(representation).send(page, reader).await
     }
 
     async fn create(&mut self) -> HandlerResult {
@@ -178,8 +186,14 @@ impl Call<'_> {
         let representation = self.representation.clone()?;
         let list_options = self.list_options()?;
         let options = self.adopt_delete_options()?;
-        let page = self.resource.list(&self.ctx, &list_options).await?;
+        let reader = self.readers.reader(&self.ctx.user);
+        let page = self
+            .resource
+            .list(&self.ctx, &list_options, &reader)
+            .await?;
         for entry in &page.entries {
+            // A dry run waits for nothing, and must not keep its thread from other requests.
+            tokio::task::consume_budget().await;
             // A delete finds its object by the namespace of the context.
             entry.namespace.as_ref().clone_into(&mut self.ctx.namespace);
             let request = WriteRequest::Delete(options.clone());
@@ -197,7 +211,16 @@ impl Call<'_> {
                 Err(error) => return Err(error),
             }
         }
-        list(&page, self.resource.info(), representation, self.ctx.now)
+        self.list_response(representation).send(page, reader).await
+    }
+
+    fn list_response(&self, representation: Representation) -> ListResponse {
+        ListResponse {
+            resource: Arc::clone(self.resource),
+            representation,
+            accepts_gzip: accepts_gzip(self.headers),
+            now: self.ctx.now,
+        }
     }
 
     fn decode_body(&self) -> Result<Decoded, ApiError> {
@@ -206,7 +229,7 @@ impl Call<'_> {
 
     fn list_options(&self) -> Result<ListOptions, ApiError> {
         let is_watch = false;
-        let selectable = &self.resource.info().selectable_fields;
+        let selectable = self.resource.info().selectable_fields.paths();
         ListOptions::parse(self.query, is_watch, selectable)
     }
 

@@ -3,10 +3,6 @@
 //! The grammar and the error messages are those of `k8s.io/apimachinery/pkg/fields`. Commas separate the *terms*. Each
 //! compares a field with a value by `=`, `==` or `!=`, and an object must match all of them.
 
-use std::cell::LazyCell;
-
-use serde_json::Value;
-
 use crate::error::ApiError;
 
 const NAME: &str = "metadata.name";
@@ -116,31 +112,31 @@ impl FieldSelector {
             .map(|term| term.value.as_str())
     }
 
-    /// Whether an object matches. `object` is called only if the selector has other fields than name and namespace.
-    pub(crate) fn matches(
+    /// Whether an object matches. `json_at` returns the JSON of a selectable field, which is empty if the field is missing.
+    pub(crate) fn matches<'a>(
         &self,
         namespace: &str,
         name: &str,
-        object: impl FnOnce() -> Value,
+        json_at: impl Fn(&str) -> &'a [u8],
     ) -> bool {
-        let object = LazyCell::new(object);
         self.0.iter().all(|term| {
             let is_equal = match &term.field {
                 Field::Name => name == term.value,
                 Field::Namespace => namespace == term.value,
-                Field::Path(path) => text_at(&object, path) == term.value,
+                Field::Path(path) => has_text(json_at(path), &term.value),
             };
             is_equal == term.must_equal
         })
     }
 }
 
-/// The value of a field as text; empty if it is missing, as in `k8s.io/apiextensions-apiserver`.
-fn text_at(object: &Value, path: &str) -> String {
-    match object.pointer(&format!("/{}", path.replace('.', "/"))) {
-        Some(Value::String(text)) => text.clone(),
-        Some(value @ (Value::Bool(_) | Value::Number(_))) => value.to_string(),
-        Some(Value::Null | Value::Array(_) | Value::Object(_)) | None => String::new(),
+/// Whether the JSON of a field stands for this text. That of a missing field is empty, as in `k8s.io/apiextensions-apiserver`.
+fn has_text(json: &[u8], text: &str) -> bool {
+    match json {
+        [b'"', plain @ .., b'"'] if !plain.contains(&b'\\') => plain == text.as_bytes(),
+        [b'"', ..] => serde_json::from_slice::<String>(json).is_ok_and(|decoded| decoded == text),
+        b"null" | [b'[' | b'{', ..] => text.is_empty(),
+        _ => json == text.as_bytes(),
     }
 }
 

@@ -653,6 +653,27 @@ async fn an_http1_response_that_is_not_read_ends_the_connection() {
     within("the memory to be freed", freed.notified()).await;
 }
 
+/// A long list has no known size either, but it gets no more time than other responses.
+#[tokio::test]
+async fn a_finite_stream_ends_at_the_timeout() {
+    let setup = Setup {
+        limits: Limits {
+            response_timeout: Duration::from_millis(100),
+            ..Limits::default()
+        },
+        ..Setup::default()
+    };
+    let respond = async || {
+        let marker = axum::Extension(crate::http::request::FiniteStream);
+        (marker, Body::from_stream(endless()))
+    };
+    let server = setup.start(app().route("/list", get(respond))).await;
+    let mut client = server.h2().await;
+    let response = client.get("/list").await;
+    let read = within("the end of the response", response.into_body().collect()).await;
+    assert!(read.is_err());
+}
+
 /// A body that sends nothing and never ends, like a quiet watch.
 fn endless() -> impl futures::Stream<Item = Result<Bytes, Infallible>> + Send {
     futures::stream::pending()

@@ -1,16 +1,18 @@
 //! A limit that all users share, and the guard with which one request uses a part of it.
 //!
-//! Only [`Usage`] changes what is in use: it adds in [`Usage::try_grow`], and takes all of that back when it is dropped.
+//! Only [`Usage`] changes what is in use: it takes back all that it has added when it is dropped.
 
 use std::sync::Arc;
 
+use http::StatusCode;
 use parking_lot::Mutex;
 
 use crate::auth::{GROUP_MASTERS, User};
+use crate::error::ApiError;
 use crate::shares::Shares;
 
 /// A limit that all users share.
-pub(super) struct Limit {
+pub(crate) struct Limit {
     capacity: usize,
     /// What each user may use, even if the limit is reached.
     guaranteed: usize,
@@ -19,14 +21,14 @@ pub(super) struct Limit {
 }
 
 /// The part of a [`Limit`] that one request uses. Dropping it releases that part.
-pub(super) struct Usage {
+pub(crate) struct Usage {
     limit: Arc<Limit>,
     user: Arc<User>,
     amount: usize,
 }
 
 impl Limit {
-    pub(super) fn new(capacity: usize, guaranteed: usize) -> Arc<Self> {
+    pub(crate) fn new(capacity: usize, guaranteed: usize) -> Arc<Self> {
         Arc::new(Self {
             capacity,
             guaranteed,
@@ -35,7 +37,7 @@ impl Limit {
     }
 
     /// A guard for one request of `user`. It uses nothing until it grows.
-    pub(super) fn usage_of(self: &Arc<Self>, user: &Arc<User>) -> Usage {
+    pub(crate) fn usage_of(self: &Arc<Self>, user: &Arc<User>) -> Usage {
         Usage {
             limit: Arc::clone(self),
             user: Arc::clone(user),
@@ -50,7 +52,7 @@ impl Usage {
     /// - The user would hold no more than the guaranteed amount.
     /// - Nothing is in use, so that even a response that is larger than the whole limit can be sent.
     /// - The user is in `system:masters`.
-    pub(super) fn try_grow(&mut self, by: usize) -> bool {
+    pub(crate) fn try_grow(&mut self, by: usize) -> bool {
         let name = &self.user.name;
         let mut held = self.limit.held.lock();
         let is_fair = held.allows(name, by, self.limit.capacity);
@@ -63,6 +65,34 @@ impl Usage {
         }
         allowed
     }
+
+    /// Releases what it uses, and then tries to use `amount`. So a request that grows in steps gets
+    /// as much as one that asks at once.
+    pub(crate) fn try_resize(&mut self, amount: usize) -> bool {
+        *self = self.limit.usage_of(&self.user);
+        self.try_grow(amount)
+    }
+
+    /// Uses `amount` without asking, for something that can no longer be refused. It grows to half
+    /// of the limit at most, which stops its user and leaves room for the others.
+    pub(crate) fn grow_to(&mut self, amount: usize) {
+        let amount = amount.min(self.limit.capacity / 2);
+        if amount > self.amount {
+            let mut held = self.limit.held.lock();
+            held.add(&self.user.name, amount - self.amount);
+            self.amount = amount;
+        }
+    }
+}
+
+/// The 429 for a limit of memory.
+pub(crate) fn try_again_later(message: &str) -> ApiError {
+    ApiError::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message).retry_after(1)
+}
+
+/// The 429 for the limit on unread responses.
+pub(crate) fn too_many_unread_responses() -> ApiError {
+    try_again_later("too many large responses have not been read yet; try again later")
 }
 
 impl Drop for Usage {
