@@ -107,7 +107,7 @@ spec:
                     minimum: 0.0
                     type: integer
                   scaleDownStabilizationSeconds:
-                    description: "How long the load must need fewer replicas before they are removed. Default: 300."
+                    description: "How long the load must need fewer replicas before they are removed. Default: 300, or the range of the query if that is longer and its MetricProfile has freshness and coverage."
                     format: int32
                     maximum: 3600.0
                     minimum: 0.0
@@ -263,7 +263,9 @@ spec:
                   properties:
                     advisory:
                       default: false
-                      description: Whether the metric can only add replicas. If it fails, the others decide.
+                      description: >-
+                        Whether the metric can only add replicas. If it fails, the others decide, so
+                        its MetricProfile needs no checks.
                       type: boolean
                     behavior:
                       description: How the replicas follow this metric. It overrides fields of `spec.behavior`.
@@ -299,7 +301,7 @@ spec:
                           minimum: 0.0
                           type: integer
                         scaleDownStabilizationSeconds:
-                          description: "How long the load must need fewer replicas before they are removed. Default: 300."
+                          description: "How long the load must need fewer replicas before they are removed. Default: 300, or the range of the query if that is longer and its MetricProfile has freshness and coverage."
                           format: int32
                           maximum: 3600.0
                           minimum: 0.0
@@ -370,11 +372,11 @@ spec:
                       minimum: 1.0
                       type: integer
                     maxAgeSeconds:
-                      default: 60
+                      default: 120
                       description: >-
                         How old a value of Prometheus may be, in seconds. A smaller limit of the
                         MetricProfile wins. If the profile has no `freshness`, only the time of the response is
-                        checked, and the condition MetricsChecked is False.
+                        checked. Allow two scrape intervals, because samples can arrive late.
                       format: int32
                       maximum: 3600.0
                       minimum: 1.0
@@ -924,7 +926,9 @@ spec:
                   it.
                 properties:
                   maxAgeSeconds:
-                    description: How old the last scrape may be, in seconds.
+                    description: >-
+                      How old the last scrape may be, in seconds. Allow two scrape intervals, because
+                      samples can arrive late.
                     format: int32
                     maximum: 3600.0
                     minimum: 1.0
@@ -973,7 +977,10 @@ spec:
                 minimum: 1.0
                 type: integer
               query:
-                description: The query. `{{namespace}}` and `{{name}}` stand for those of the workload.
+                description: >-
+                  The query. `{{namespace}}` and `{{name}}` stand for those of the workload. Give
+                  `rate()` a range of at least four scrape intervals, so that it has a result
+                  while the newest sample is still on its way.
                 maxLength: 4096
                 minLength: 1
                 type: string
@@ -997,7 +1004,7 @@ spec:
                   query:
                     description: >-
                       A query of the number of pods that are in the value, such as `count(sum by
-                      (instance) (rate(http_requests_total{job="shop"}[2m])))`. Use the same series and
+                      (instance) (rate(http_requests_total{job="shop"}[4m])))`. Use the same series and
                       range as for the load.
                     maxLength: 4096
                     minLength: 1
@@ -1024,6 +1031,9 @@ spec:
                 maximum: 60.0
                 minimum: 1.0
                 type: integer
+              unchecked:
+                description: "Whether the value may remove replicas although the profile lacks `freshness`, or has neither `replicaCoverage` nor `coverage`. Old or incomplete data can then remove replicas that are needed. The checks that the profile has still apply. Default: false, so such a profile only adds replicas."
+                type: boolean
               unit:
                 description: The unit of the value, such as `requests/s`.
                 maxLength: 63
@@ -3543,7 +3553,8 @@ rules:
   verbs: [get, list, watch]
 # kube-apiserver does not run admission for the lease API, so lease-apiserver does.
 - apiGroups: [admissionregistration.k8s.io]
-  resources: [validatingadmissionpolicies, validatingadmissionpolicybindings, validatingwebhookconfigurations]
+  resources: [validatingadmissionpolicies, validatingadmissionpolicybindings, validatingwebhookconfigurations,
+    mutatingadmissionpolicies, mutatingadmissionpolicybindings, mutatingwebhookconfigurations]
   verbs: [list, watch]
 # Its APIService gets the authority of its serving certificate.
 - apiGroups: [apiregistration.k8s.io]
