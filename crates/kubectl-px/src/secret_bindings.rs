@@ -1,6 +1,7 @@
 //! The two RoleBindings that let the operator and lease-apiserver use the Secrets of a namespace,
 //! as docs/fleet/credentials.md describes. `pool create` creates them, and the doctor suggests the
-//! command for a missing one. A server's *home* is the namespace in which it runs.
+//! command for a missing one. The one binding that opens a namespace for machines can stand in for
+//! both. A server's *home* is the namespace in which it runs.
 
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use runtime_kit::shell;
@@ -8,10 +9,12 @@ use serde_json::{Value, json};
 
 use crate::session::Session;
 
-const OPERATOR: &str = "proxy-operator";
+pub(crate) const OPERATOR: &str = "proxy-operator";
 pub(crate) const LEASE_APISERVER: &str = "lease-apiserver";
 /// The names of the servers' ServiceAccounts, Deployments and main containers.
 pub(crate) const SERVERS: [&str; 2] = [OPERATOR, LEASE_APISERVER];
+/// The name of the binding that opens a namespace, of its ClusterRole and of the admission policy.
+pub(crate) const OPENING: &str = "proxy-operator-machines";
 
 /// The name of a server's binding, and of its ClusterRole.
 pub(crate) fn name(server: &str) -> String {
@@ -37,9 +40,19 @@ pub(crate) fn command(server: &str, home: &str, namespace: &str) -> String {
     )
 }
 
-/// The namespace in which a server runs, if this binding gives the server its role.
+/// The kubectl command that opens `namespace`.
+pub(crate) fn opening_command(home: &str, namespace: &str) -> String {
+    let home = shell::word(home);
+    format!(
+        "kubectl create rolebinding {OPENING} -n {} --clusterrole={OPENING} \
+         --serviceaccount={home}:{OPERATOR} --serviceaccount={home}:{LEASE_APISERVER}",
+        shell::word(namespace)
+    )
+}
+
+/// The namespace in which a server runs, if this binding lets the server use Secrets.
 pub(crate) fn home_in(binding: &RoleBinding, server: &str) -> Option<String> {
-    if binding.role_ref.name != name(server) {
+    if binding.role_ref.name != name(server) && binding.role_ref.name != OPENING {
         return None;
     }
     let account = binding

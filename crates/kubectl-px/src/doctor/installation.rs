@@ -3,6 +3,7 @@
 
 mod autoscalers;
 mod fleet_survey;
+mod opening;
 
 use crawl_api::names;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
@@ -38,7 +39,8 @@ pub(crate) async fn check(
     let can_lease = worst_level(&findings).max(worst_level(&admission)) < Level::Fail;
     findings.push(read_leader(session, operator_namespace).await);
     findings.extend(admission);
-    findings.extend(Box::pin(examine_fleet(session, all_namespaces, can_lease)).await?);
+    let fleet = examine_fleet(session, all_namespaces, operator_namespace, can_lease);
+    findings.extend(Box::pin(fleet).await?);
     findings.extend(check_operator(session, operator_namespace, operator_url).await);
     Ok(findings)
 }

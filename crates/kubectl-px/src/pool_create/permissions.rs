@@ -13,7 +13,8 @@ use crate::terminal::print_warning;
 
 /// What is known about the two bindings in the namespace of the pool.
 pub(super) enum Bindings {
-    /// These have to be created, and the server has accepted each in a dry run. All others exist.
+    /// These have to be created, and the server has accepted each in a dry run. All others exist, or
+    /// the binding that opens the namespace stands in for them.
     Checked { missing: Vec<Object> },
     /// The user may not see which exist, and has been warned.
     Unknown,
@@ -39,8 +40,13 @@ pub(super) async fn check(session: &Session, home: &str) -> Result<Bindings, Err
     let namespace = &session.namespace;
     let commands = SERVERS.map(|server| bindings::command(server, home, namespace));
     let admin_advice = format!("an administrator has to run: {}", commands.join("; "));
+    // The requests below report a failure to read bindings.
+    let opening = Box::pin(session.find::<RoleBinding>(bindings::OPENING)).await;
     let mut missing = Vec::new();
     for server in SERVERS {
+        if matches!(&opening, Ok(Some(found)) if bindings::home_in(found, server).is_some()) {
+            continue;
+        }
         let object = binding(server, home);
         match session.find::<RoleBinding>(&bindings::name(server)).await {
             Ok(Some(found)) if bindings::home_in(&found, server).is_some() => {},

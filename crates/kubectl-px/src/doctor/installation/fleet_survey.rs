@@ -13,6 +13,7 @@ use kube::api::ListParams;
 use runtime_kit::decode::RawObject;
 
 use super::autoscalers::check_profiles;
+use super::opening::check_namespaces;
 use super::{not_allowed, not_readable, unreadable_object};
 use crate::doctor::fleet::check_fleet;
 use crate::doctor::{dry_run, leasing};
@@ -28,6 +29,7 @@ use crate::summary::escaped_ceiling;
 pub(super) async fn examine_fleet(
     session: &Session,
     all_namespaces: bool,
+    operator_namespace: &str,
     can_lease: bool,
 ) -> Result<Vec<Finding>, Error> {
     let mut lister = Lister {
@@ -67,6 +69,8 @@ pub(super) async fn examine_fleet(
     if !may_list_pools {
         findings.push(not_allowed("pools", "list them"));
     }
+    let opening = check_namespaces(session, operator_namespace, &pools, &proxies);
+    findings.extend(Box::pin(opening).await);
 
     if can_lease {
         let endpoints = endpoints.unwrap_or_default();
