@@ -1,6 +1,8 @@
 //! Tests that lease-apiserver applies Kubernetes' admission policies and webhooks to leases, as docs/leases/admission.md says,
 //! and that `kubectl px doctor` reports those which fail. Each test has a real control plane of its own.
 
+mod named_rules;
+
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -13,6 +15,7 @@ use crate::support::{
 };
 
 const LEASES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyleases";
+const GROUP: &str = "leases.crawl.example.com";
 const ROLES: &str = "config/rbac/lease-apiserver.yaml";
 const ADMISSION: &str = "admissionregistration.k8s.io/v1";
 /// A time that kube-apiserver stores, but that our types cannot hold.
@@ -42,8 +45,8 @@ fn are_expected(findings: &[Value], expected: &[Finding<'_>]) -> bool {
 }
 
 /// The rule with which a policy or a webhook matches the creation of leases.
-fn new_leases() -> Value {
-    json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["proxyleases"]})
+fn new_leases(group: &str) -> Value {
+    json!({"apiGroups": [group], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["proxyleases"]})
 }
 
 /// A control plane with the namespace `crawlers`, and one healthy proxy in it that has a single slot.
@@ -51,13 +54,19 @@ struct Setup {
     cluster: Cluster,
     /// The folder of the plugins of kubectl.
     programs: PathBuf,
+    /// The API group in the rules of [`Self::apply_policy`]: [`GROUP`] or `*`.
+    group: &'static str,
 }
 
 impl Setup {
-    async fn start() -> Self {
+    async fn start(group: &'static str) -> Self {
         let programs = program("kubectl-px").await.parent().unwrap().to_owned();
         let cluster = start_cluster().await;
-        let setup = Self { cluster, programs };
+        let setup = Self {
+            cluster,
+            programs,
+            group,
+        };
         setup.kubectl(&["apply", "-f", ROLES]);
         setup.kubectl(&["create", "namespace", "crawlers"]);
         let endpoint = json!({"scheme": "http", "host": "203.0.113.1", "port": 3128});
@@ -138,7 +147,7 @@ impl Setup {
 
     /// Applies a policy and its binding. `policy` and `binding` are added to a policy that checks each new lease.
     fn apply_policy(&self, name: &str, policy: &Value, binding: &Value) {
-        let rules = json!({"matchConstraints": {"resourceRules": [new_leases()]}, "validations": [{"expression": "true"}]});
+        let rules = json!({"matchConstraints": {"resourceRules": [new_leases(self.group)]}, "validations": [{"expression": "true"}]});
         let denies = json!({"policyName": name, "validationActions": ["Deny"]});
         for (kind, spec) in [
             ("ValidatingAdmissionPolicy", merged(rules, policy)),
@@ -202,21 +211,21 @@ impl Setup {
 
     /// Starts lease-apiserver with a role that may not read policies. Applying `ROLES` again
     /// restores that permission.
-    async fn serve_with_narrow_role(&self, name: &str, flags: &[&str]) -> Process {
+    async fn serve_with_narrow_role(&self) -> Process {
         let role = self.kubectl(&["get", "clusterrole", "lease-apiserver-cluster", "-o=json"]);
         let mut role: Value = serde_json::from_str(&role).unwrap();
         let rules = role["rules"].as_array_mut().unwrap();
         rules.retain(|rule| rule["apiGroups"][0] != "admissionregistration.k8s.io");
         self.kubectl(&["replace", "-f", &self.write_file(&role)]);
-        let server = serve_leases(&self.cluster, name, flags).await;
+        let server = serve_leases(&self.cluster, "narrow", &["--store=memory"]).await;
         self.wait_until_proxy_accepts_leases().await;
         server
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_example_policy_holds_when_it_is_enforced() {
-    let setup = Setup::start().await;
+async fn the_example_policy_holds_with_default_settings() {
+    let setup = Setup::start(GROUP).await;
     let mut commands = Commands::of(&["docs/leases/admission.md"]);
     let doctor = commands.take("kubectl px doctor");
     let created = setup.bash(&commands.take("kubectl apply"));
@@ -225,36 +234,14 @@ async fn the_example_policy_holds_when_it_is_enforced() {
         2,
         "{created}"
     );
+    let grant_params = commands.take("kubectl create clusterrole");
     commands.assert_empty();
-    let other_site = json!({"target": "example.net"});
     let allowed = json!({"target": "https://Shop.Example.com/a", "ttlSeconds": 600});
 
-    // Without `--enforce-admission`, no lease is refused, whether or not the server may read the
-    // policies.
-    let server = setup
-        .serve_with_narrow_role("reporting", &["--store=memory"])
-        .await;
-    setup.create_lease("?dryRun=All", &other_site).unwrap();
-    setup
-        .wait_for_output(
-            &doctor,
-            "not enforced, and validatingadmissionpolicies cannot be listed",
-        )
-        .await;
-    setup.kubectl(&["apply", "-f", ROLES]);
-    setup
-        .wait_for_output(&doctor, "but are not enforced: policy short-leases")
-        .await;
-    let logged = "policy short-leases matches leases.crawl.example.com, but is not enforced";
-    server.wait_for_log(logged, TIMEOUT).await.unwrap();
-    setup.create_lease("?dryRun=All", &other_site).unwrap();
-    server.kill9().unwrap();
-
     // Nothing is admitted before the policies are listed.
-    let flags = ["--store=memory", "--enforce-admission"];
-    let server = setup.serve_with_narrow_role("enforcing", &flags).await;
+    let server = setup.serve_with_narrow_role().await;
     let refused = setup.create_lease("", &allowed).unwrap_err();
-    assert!(refused.contains("policies are not listed yet"), "{refused}");
+    assert!(refused.contains("cannot be listed"), "{refused}");
     setup
         .wait_for_output(&doctor, "all writes are refused")
         .await;
@@ -262,6 +249,8 @@ async fn the_example_policy_holds_when_it_is_enforced() {
     setup
         .wait_for_output(&doctor, "enforced: policy short-leases")
         .await;
+
+    parameters_need_a_role(&setup, &doctor, &grant_params).await;
 
     // The order of these steps matters. The second needs the refusals of the first to show that
     // they take no slot, and the last one reuses the policy `seen` of the third.
@@ -275,6 +264,22 @@ async fn the_example_policy_holds_when_it_is_enforced() {
         .await
         .unwrap();
     unreadable_times_do_not_switch_admission_off(&setup).await;
+}
+
+/// Checks that a policy refuses leases until the commands in `grant_params` let the server read its parameters.
+async fn parameters_need_a_role(setup: &Setup, doctor: &str, grant_params: &str) {
+    let policy = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}});
+    let binding = json!({"paramRef": {"name": "limits", "parameterNotFoundAction": "Allow"}});
+    setup.apply_policy("with-params", &policy, &binding);
+    setup.wait_for_refusal("admission.grantParams").await;
+    setup.wait_for_output(doctor, "grantParams").await;
+    setup.bash(grant_params);
+    wait_for("the permission", async || {
+        setup
+            .create_lease("?dryRun=All", &json!({"target": "example.org"}))
+            .ok()
+    })
+    .await;
 }
 
 fn other_sites_and_long_leases_are_refused(setup: &Setup) {
@@ -398,7 +403,7 @@ fn apply_failing_checks(setup: &Setup) {
     let url = format!("https://127.0.0.1:{}/", setup.cluster.free_port().unwrap());
     let webhooks = [("down.example.com", json!([])), ("pods.example.com", only_pods)].map(|(name, conditions)| {
         json!({
-            "name": name, "rules": [new_leases()], "matchConditions": conditions, "clientConfig": {"url": url},
+            "name": name, "rules": [new_leases("*")], "matchConditions": conditions, "clientConfig": {"url": url},
             "admissionReviewVersions": ["v1"], "sideEffects": "None",
         })
     });
@@ -408,7 +413,7 @@ fn apply_failing_checks(setup: &Setup) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: own-control-plane"]
 async fn doctor_says_when_admission_refuses_leases() {
-    let setup = Setup::start().await;
+    let setup = Setup::start("*").await;
     apply_failing_checks(&setup);
 
     let server = serve_leases(&setup.cluster, "reporting", &["--store=memory"]).await;
@@ -433,6 +438,7 @@ async fn doctor_says_when_admission_refuses_leases() {
     let lease_with_ttl = |ttl: u32| setup.create_lease("?dryRun=All", &json!({"ttlSeconds": ttl}));
     let refused = lease_with_ttl(10).unwrap_err();
     assert!(refused.contains("the params cannot be read"), "{refused}");
+    assert!(refused.contains("admission.grantParams"), "{refused}");
 
     // Doctor stops failing when the causes are gone, although no lease has been granted since. Nobody leases in the
     // namespaces whose parameters stay unreadable.

@@ -64,6 +64,7 @@ class Server(Api):
 
     async def _call(self, method, path, body=None, patience=0, seconds=0):
         """Takes the place of the HTTP request. A path is "", "/NAME", "/NAME/SUBRESOURCE" or "/_batch/report"."""
+        path = path.replace("?fieldValidation=Warn&", "?").removesuffix("?fieldValidation=Warn")
         self.requests.append((method, path, body))
         await asyncio.sleep(0)
         name, _, subresource = path[1:].partition("/")

@@ -303,19 +303,19 @@
   - row: 84
     priority: P1
     title: "Mutating and validating webhooks are called"
-    deviation: "mutating webhooks are not called, and validating ones only if [enforcement](../../docs/leases/admission.md) is on; it is off by default, so that an upgrade refuses no leases"
+    deviation: "a mutating webhook that names the group fails instead of being called; rules for the group `*` apply only to validating webhooks, and only with [a switch](../../docs/leases/admission.md)"
     tests:
       crates/aggregated-api/tests/integration/admission/mod.rs:
       - policies_and_webhooks_give_the_verdicts_of_kube_apiserver
   - row: 85
     priority: P1
     title: "Validating and mutating admission policies are evaluated"
-    deviation: "mutating policies are not evaluated, and validating ones only if [enforcement](../../docs/leases/admission.md) is on; `Audit` goes to the log, and some CEL functions are missing"
+    deviation: "a mutating policy that names the group fails instead of being evaluated; rules for the group `*` apply only to validating policies, and only with [a switch](../../docs/leases/admission.md); `Audit` goes to the log, and some CEL functions are missing"
     tests:
       crates/aggregated-api/tests/integration/admission/mod.rs:
       - policies_and_webhooks_give_the_verdicts_of_kube_apiserver
       tests/integration/admission.rs:
-      - the_example_policy_holds_when_it_is_enforced
+      - the_example_policy_holds_with_default_settings
   - row: 86
     priority: P1
     title: "Admission sees the object that will be stored, and the old one"
@@ -324,7 +324,7 @@
       crates/aggregated-api/tests/integration/admission/mod.rs:
       - policies_and_webhooks_give_the_verdicts_of_kube_apiserver
       tests/integration/admission.rs:
-      - the_example_policy_holds_when_it_is_enforced
+      - the_example_policy_holds_with_default_settings
   - row: 87
     priority: P2
     title: "An AdmissionReview has the options of the request"
@@ -345,10 +345,10 @@
   - row: 90
     priority: P1
     title: "The server may read namespaces, policies and webhook configurations"
-    deviation: "the server may list and watch only the validating kinds, because it runs no others; webhooks get no token"
+    deviation: "webhooks get no token"
     tests:
       tests/integration/admission.rs:
-      - the_example_policy_holds_when_it_is_enforced
+      - the_example_policy_holds_with_default_settings
 - section: I
   title: "Content negotiation and encodings"
   rows:
