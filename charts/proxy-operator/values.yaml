@@ -83,11 +83,11 @@ leaseApiserver:
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 768Mi}
-  # The cluster's ValidatingAdmissionPolicies and validating webhooks, see docs/leases/admission.md.
+  # Admission policies and webhooks whose rules name the lease API always apply, see docs/leases/admission.md.
   admission:
-    # Check leases and cooldowns by them. Before you set it, kubectl px doctor names those that match.
+    # Also enforce validating rules for the API group "*". Before you set it, kubectl px doctor names those that match.
     enforce: false
-    # Let lease-apiserver read params without enforce, too, so that kubectl px doctor can check them first.
+    # Let lease-apiserver read params. Without this or enforce, a policy with parameters fails.
     grantParams: false
     # With enforce or grantParams, lease-apiserver may read these resources in all namespaces, as the parameters of policies.
     params:
