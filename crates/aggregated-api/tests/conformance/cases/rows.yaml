@@ -722,8 +722,10 @@
   - row: 238
     priority: P1
     title: "The memory of a list is bounded"
-    deviation: "a list without a limit is encoded as a whole, not streamed; the memory of all unread responses is limited instead"
     tests:
+      crates/aggregated-api/tests/integration/long_lists.rs:
+      - objects_are_decoded_off_the_runtime_and_only_when_the_client_reads_them
+      - lists_and_watches_that_are_not_read_stop_only_their_user
       crates/aggregated-api/tests/integration/flunders.rs:
       - a_page_reads_only_its_own_objects_from_the_store
       crates/aggregated-api/src/http/filters/in_flight.rs:
