@@ -125,7 +125,9 @@ def test_a_client_outlasts_a_short_denial_and_explains_a_lasting_one(client, sho
         assert not team.renewals()
 
         def has_explained():
-            return any(DENIAL in line and "suspended" not in line for line in log.read_text().splitlines())
+            # If the ttl ends before the grace period, the client gives up first, and quotes the last refusal.
+            lines = [line for line in log.read_text().splitlines() if DENIAL in line]
+            return any("suspended" not in line or "could not be renewed in time" in line for line in lines)
 
         wait_for("the reason", has_explained)
         # The pool's owner may also run the script after the client has deleted its lease.

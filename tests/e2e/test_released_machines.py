@@ -72,3 +72,8 @@ def test_a_released_machine_admits_live_logins_and_refuses_ended_ones(
 
     kubectl("px", "drain", PROXY, "--wait")
     wait_until_refused([kept], shop)
+
+    # The drain has revoked the lease. The machine has ignored that field of its list, and does so with the last one.
+    assert administer("GET", f"proxyendpoints/{PROXY}")["status"]["bindings"]["revokedTokens"][-1:] == live
+    kubectl("delete", "proxy", PROXY)
+    assert saved_list(old_machine)["bindings"]["lastToken"] == 2**63 - 1

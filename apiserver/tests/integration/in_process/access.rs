@@ -26,7 +26,7 @@ use crate::lease;
 const MANAGER: Caller = Caller::named("manager");
 /// A time in which the server is sure to notice a lost permission. It reuses a permission for 15 seconds, and checks
 /// the holders every five.
-const SECONDS_TO_SUSPEND: u64 = 20;
+pub(super) const SECONDS_TO_SUSPEND: u64 = 20;
 /// A time in which the server is sure to revoke a lease after a lost permission: [`SECONDS_TO_SUSPEND`], 30 seconds
 /// of suspension, and five until the next check.
 pub(super) const SECONDS_TO_REVOKE: u64 = 55;

@@ -126,7 +126,7 @@ impl Server {
     }
 
     /// The number of keys with this prefix in the store.
-    async fn count_keys(&self, prefix: &str) -> usize {
+    pub(super) async fn count_keys(&self, prefix: &str) -> usize {
         let listed = self.context.store.list(prefix, None, None, None).await;
         listed.unwrap().records.len()
     }

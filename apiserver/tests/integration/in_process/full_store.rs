@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::access::SECONDS_TO_REVOKE;
 use super::binding_log::Log;
+use super::logins::KEY;
 use super::{Caller, Server};
 use crate::lease;
 
@@ -140,6 +141,38 @@ async fn leases_on_a_full_store_do_not_expire_but_can_end_and_free_their_slots()
     tokio::time::timeout(2 * TIMEOUT, fill_and_empty())
         .await
         .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_end_in_a_full_store_also_if_their_leases_have_finalizers() {
+    let mut etcd = Etcd::start(4 * MIB).await;
+    let store = Arc::new(etcd.store("/leases").await);
+    let server = Server::start_on(store, SteppedClock::default()).await;
+    server.proxy_with_key("a", KEY).await;
+    let kept = server.lease_token(&ALICE, "kept", 3600).await;
+    let released = server.lease_token(&ALICE, "released", 3600).await;
+    let revoked = server.lease_token(&ALICE, "revoked", 3600).await;
+    let finalizer = json!({"metadata": {"finalizers": ["example.com/keep"]}});
+    assert_eq!(server.patch(&ALICE, "released", &finalizer).await.0, 200);
+    server.bindings_with("a", &[kept, released, revoked]).await;
+    etcd.fill().await;
+
+    for (caller, name) in [(ALICE, "released"), (Caller::named("manager"), "revoked")] {
+        let (code, body) = server.delete(&caller, name).await;
+        assert_eq!(code, 200, "{body}");
+        assert!(server.get(name).await.is_none());
+    }
+    let bindings = server.bindings_with("a", &[kept]).await;
+    assert_eq!(bindings.revoked_tokens, [revoked]);
+
+    etcd.serve(64 * MIB).await;
+    etcd.disarm();
+    let is_stored = async || {
+        server.clock.advance(Duration::from_millis(200));
+        let stored = server.endpoint("a").await?;
+        (stored["status"]["bindings"] == json!(bindings)).then_some(())
+    };
+    server.until("the stored bindings", is_stored).await;
 }
 
 async fn fill_and_empty() {

@@ -16,15 +16,16 @@ use lease_apiserver::allocator::proxy_info::ProxyInfo;
 use runtime_kit::clock::{Clock, SteppedClock};
 use serde_json::{Value, json};
 
-use super::Server;
+use super::access::{SECONDS_TO_REVOKE, SECONDS_TO_SUSPEND};
 use super::sites::{CRAWLER, SITE};
+use super::{Caller, ENDPOINTS, Server};
 use crate::lease;
 
-const KEY: &str = "0123456789abcdef0123456789abcdef";
+pub(super) const KEY: &str = "0123456789abcdef0123456789abcdef";
 
 impl Server {
     /// Adds a proxy whose logins are signed with `key`, and waits until the server has read that key.
-    async fn proxy_with_key(&self, name: &str, key: &str) {
+    pub(super) async fn proxy_with_key(&self, name: &str, key: &str) {
         self.observe_with_key(Self::proxy_info(name, 5), key).await;
     }
 
@@ -50,19 +51,28 @@ impl Server {
         self.credentials_read().await;
     }
 
-    /// Lets time pass until the ProxyEndpoint has these live tokens.
+    /// Lets time pass until the ProxyEndpoint has these live tokens. It lists the objects, as the operator does.
     pub(super) async fn bindings_with(&self, proxy: &str, live: &[i64]) -> Bindings {
         let read = async || {
             self.clock.advance(Duration::from_millis(200));
-            let shown = self.endpoint(proxy).await?["status"]["bindings"].take();
+            let selected = format!("{ENDPOINTS}?fieldSelector=metadata.name%3D{proxy}");
+            let shown = self.read(&selected).await?["items"][0]["status"]["bindings"].clone();
             let bindings: Bindings = serde_json::from_value(shown).ok()?;
             (bindings.live_tokens == live).then_some(bindings)
         };
         self.until("the bindings", read).await
     }
+
+    /// Creates a lease with this ttl, and returns its token.
+    pub(super) async fn lease_token(&self, holder: &Caller, name: &str, ttl_seconds: u32) -> i64 {
+        let wanted = lease(name, &json!({"ttlSeconds": ttl_seconds}));
+        let (code, created) = self.create(holder, &wanted).await;
+        assert_eq!(code, 201, "{created}");
+        token(&created["status"])
+    }
 }
 
-fn token(status: &Value) -> i64 {
+pub(super) fn token(status: &Value) -> i64 {
     status["lastToken"].as_i64().unwrap()
 }
 
@@ -144,6 +154,60 @@ async fn a_restart_keeps_the_logins_and_a_lost_store_ends_them() {
     assert!(!empty.bindings_with("a", &[]).await.admits(token(old)));
     let (_, created) = empty.create(&CRAWLER, &lease("shop", &json!({}))).await;
     assert!(token(&created["status"]) > token(old));
+}
+
+#[tokio::test]
+async fn a_lease_that_somebody_else_ends_is_revoked_also_after_a_restart() {
+    let server = Server::start().await;
+    server.proxy_with_key("a", KEY).await;
+    let manager = Caller::named("manager");
+    let release = json!({"result": "OK", "then": "Release"});
+    server.lease_token(&CRAWLER, "expired", 10).await;
+    server.lease_token(&CRAWLER, "deleted", 300).await;
+    server.lease_token(&CRAWLER, "released", 300).await;
+    let taken = server.lease_token(&CRAWLER, "taken", 300).await;
+    let reported = server.lease_token(&CRAWLER, "reported", 300).await;
+    assert_eq!(server.delete(&CRAWLER, "deleted").await.0, 200);
+    assert_eq!(server.report(&CRAWLER, "released", &release).await.0, 201);
+    server.pass_seconds(15).await;
+    server.bindings_with("a", &[taken, reported]).await;
+    assert_eq!(server.delete(&manager, "taken").await.0, 200);
+    assert_eq!(server.report(&manager, "reported", &release).await.0, 201);
+
+    // The clock stands still until the restart, so the ProxyEndpoint does not show these two ends yet.
+    let restarted = server.restarted(Duration::from_hours(24)).await;
+    restarted.proxy_with_key("a", KEY).await;
+    let bindings = restarted.bindings_with("a", &[]).await;
+    assert_eq!(bindings.revoked_tokens, [taken, reported]);
+
+    let allocator = &restarted.context.allocator;
+    allocator.observe_proxy_deletion(&Server::proxy_info("a", 5).uid, "ProxyGone");
+    let is_gone = async || {
+        let records = restarted.count_keys("/internal/revocations/").await;
+        (records == 0).then_some(())
+    };
+    restarted.until("the end of the record", is_gone).await;
+}
+
+#[tokio::test]
+async fn a_holder_without_access_is_revoked_however_its_lease_ends() {
+    let server = Server::start().await;
+    server.proxy_with_key("a", KEY).await;
+    let deleted = server.lease_token(&CRAWLER, "deleted", 300).await;
+    let short = server.lease_token(&CRAWLER, "short", 25).await;
+    let long = server.lease_token(&CRAWLER, "long", 300).await;
+    server.deny("create");
+    server.pass_seconds(SECONDS_TO_SUSPEND).await;
+    assert_eq!(server.delete(&CRAWLER, "deleted").await.0, 200);
+
+    // The ttl of this lease ends before its 30 seconds of suspension.
+    server.pass_seconds(5).await;
+    server.bindings_with("a", &[long]).await;
+    server.assert_revoked("short", "create").await;
+
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
+    let bindings = server.bindings_with("a", &[]).await;
+    assert_eq!(bindings.revoked_tokens, [deleted, short, long]);
 }
 
 #[tokio::test]
