@@ -115,7 +115,7 @@ mod tests {
         for token in 1..=1001 {
             revoke(&revocations, token, 0);
         }
-        assert_eq!(revoked(&revocations, &[]), Vec::from_iter(2..=1001));
+        assert_eq!(revoked(&revocations, &[]), (2..=1001).collect::<Vec<_>>());
         revoke(&revocations, 1002, 3599);
         revoke(&revocations, 1003, 3600);
         assert_eq!(revoked(&revocations, &[]), [1002, 1003]);
