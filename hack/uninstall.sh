@@ -82,6 +82,9 @@ delete_servers() {
     kubectl delete clusterrole lease-apiserver-admission-params --ignore-not-found
     kubectl delete deployments,services,serviceaccounts,configmaps,poddisruptionbudgets,networkpolicies.networking.k8s.io \
         -n proxy-operator -l "$ours" --field-selector "metadata.name!=$abandoned_record"
+    # The next installation must not find the store in use.
+    kubectl delete pods -n proxy-operator -l "$ours" --ignore-not-found --timeout=2m ||
+        echo "Some pods have not ended yet. Wait for them before you install again." >&2
     # kubectl fails if any other API of the cluster is down, but it still prints the rest.
     served_kinds=$(kubectl api-resources -o name || true)
     for kind in {servicemonitors,prometheusrules}.monitoring.coreos.com {certificates,issuers}.cert-manager.io; do
@@ -122,6 +125,9 @@ offer_volume_to_helm() {
     [ "$found" = PersistentVolumeClaim/ ] || return 0
     kubectl patch "${claim[@]}" --type=merge -p '{"metadata": {"labels": {"app.kubernetes.io/managed-by": "Helm"},
         "annotations": {"meta.helm.sh/release-name": "proxy-operator", "meta.helm.sh/release-namespace": "proxy-operator"}}}'
+    # Helm 4 refuses to change a field that kubectl manages, such as the size or these annotations.
+    kubectl patch "${claim[@]}" --type=merge -p '{"metadata": {"managedFields": [{"manager": "helm", "operation": "Apply", "apiVersion": "v1",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"f:resources": {"f:requests": {"f:storage": {}}}}}}]}}' >/dev/null
 }
 
 # Saves the record of the machines that were left in a cloud (`deletionPolicy: Abandon`), for the garbage collector of the next

@@ -80,6 +80,17 @@ def test_each_installation_goes_on_with_what_the_last_one_has_kept(cluster: OwnC
         assert uids(cluster, KEPT) == kept, step
 
 
+def test_a_release_with_another_name_takes_the_volume_of_the_manifest_over(cluster: OwnCluster) -> None:
+    cluster.run("kubectl apply -f manifests/install.yaml")
+    claim = uids(cluster, CLAIM)
+    cluster.run("hack/uninstall.sh")
+    cluster.run("helm install other charts/proxy-operator -n proxy-operator --take-ownership")
+    assert uids(cluster, CLAIM) == claim
+    # Any other manager would keep Helm from enlarging the volume.
+    entries = cluster.get(f"{CLAIM} -n proxy-operator --show-managed-fields")["metadata"]["managedFields"]
+    assert [entry["manager"] for entry in entries if "f:spec" in entry["fieldsV1"]] == ["helm"]
+
+
 def test_purging_needs_the_operator_only_for_machines(cluster: OwnCluster) -> None:
     install_last_release(cluster)
     add_credentials_and_record(cluster)
