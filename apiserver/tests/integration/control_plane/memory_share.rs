@@ -144,9 +144,7 @@ async fn one_namespace_adds_at_most_128_mib() {
     let waiting = |seconds: u32| json!({"selector": {"no": "such"}, "waitSeconds": seconds});
     repeat(1500, async |number| {
         let name = format!("ended-{number}");
-        crawler
-            .apply_large("ProxyLease", &name, 0, &waiting(1))
-            .await;
+        admin.apply_large("ProxyLease", &name, 0, &waiting(1)).await;
     })
     .await;
     added_peak("1,500 large leases that end");
@@ -162,7 +160,7 @@ async fn one_namespace_adds_at_most_128_mib() {
     repeat(1500, async |number| {
         let name = format!("waiting-{}", number % 1000);
         let spec = waiting(3600);
-        crawler
+        admin
             .apply_large("ProxyLease", &name, number / 1000, &spec)
             .await;
     })
