@@ -89,7 +89,11 @@ def test_the_request_id_of_a_denial_is_repeated_until_a_lease_has_it(tmp_path):
         client = Client(config)
         with lease("crawlers/eu", target="ids.test", client=client), lease("eu", target="ids.test", client=client):
             pass
-    ids = [body["spec"]["requestID"] for _, path, body in server.requests if path.endswith("proxyleases?fieldValidation=Warn")]
+    ids = [
+        body["spec"]["requestID"]
+        for _, path, body in server.requests
+        if path.endswith("proxyleases?fieldValidation=Warn")
+    ]
     # The two denied creates and the first granted one share an ID. The next lease needs a new one.
     assert ids[0] == ids[1] == ids[2] != ids[3]
 
