@@ -23,6 +23,13 @@ has_proxy_kind() {
     [[ $kinds = *proxies.crawl.example.com* ]]
 }
 
+# A Deployment that is scaled to zero is Available too.
+operator_runs() {
+    local operator=(deployment/proxy-operator -n proxy-operator)
+    kubectl wait --for=condition=Available --timeout=1m "${operator[@]}" &&
+        [ -n "$(kubectl get "${operator[@]}" -o 'jsonpath={.status.availableReplicas}')" ]
+}
+
 # managed_proxies FILTER: prints the Proxies with machines that pass a filter of JSONPath.
 managed_proxies() {
     kubectl get proxies.crawl.example.com --all-namespaces \
@@ -34,7 +41,7 @@ delete_fleet() {
     local objects managed paused
     objects=$(kubectl get "$kinds" --all-namespaces -o name)
     [[ $objects = *.crawl.example.com/* ]] || return 0
-    if ! kubectl wait --for=condition=Available --timeout=1m -n proxy-operator deployment/proxy-operator; then
+    if ! operator_runs; then
         managed=$(managed_proxies '*')
         [ -n "$managed" ] || return 0
         echo "error: only the operator can delete machines, and it does not run. Install it again first." >&2

@@ -104,6 +104,8 @@ def test_purging_needs_the_operator_only_for_machines(cluster: OwnCluster) -> No
     cluster.refused("echo no | hack/uninstall.sh --purge")
     assert uids(cluster, KEPT) == kept
 
+    cluster.run(f"helm install {RELEASE}")
+    cluster.run("kubectl scale deployment proxy-operator -n proxy-operator --replicas=0")
     printed = cluster.run("echo yes | hack/uninstall.sh --purge")
     left = cluster.run("kubectl get namespaces,crds,clusterroles,validatingadmissionpolicies -o name")
     assert "proxy-operator" not in left
