@@ -69,7 +69,7 @@ rules:
 # kube-apiserver does not run admission for the lease API, so lease-apiserver does.
 - apiGroups: [admissionregistration.k8s.io]
   resources: [validatingadmissionpolicies, validatingadmissionpolicybindings, validatingwebhookconfigurations,
-    mutatingadmissionpolicies, mutatingadmissionpolicybindings, mutatingwebhookconfigurations]
+              mutatingadmissionpolicies, mutatingadmissionpolicybindings, mutatingwebhookconfigurations]
   verbs: [list, watch]
 # Its APIService gets the authority of its serving certificate.
 - apiGroups: [apiregistration.k8s.io]
