@@ -160,10 +160,10 @@ async fn applies_keep_what_the_server_has_added_to_a_lease() {
 async fn a_lease_has_managed_fields_from_its_first_apply_on_and_they_have_their_own_limit() {
     let server = with_proxy().await;
     let mut manifest = lease("x", &json!({"target": "shop.example"}));
-    // Each manager lists all these labels in `managedFields`. Two such lists fit, but a third does
-    // not.
-    let labels = (0..1200).map(|n| (format!("l{n}"), json!("")));
-    manifest["metadata"]["labels"] = Value::Object(labels.collect());
+    // Each manager lists all these annotations in `managedFields`. Two such lists fit, but a third
+    // does not.
+    let annotations = (0..1200).map(|n| (format!("l{n}"), json!("")));
+    manifest["metadata"]["annotations"] = Value::Object(annotations.collect());
     assert_eq!(server.create(&CRAWLER, &manifest).await.0, 201);
     assert_eq!(server.renew(&CRAWLER, "x").await.0, 201);
     assert_eq!(
