@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read fleet forwarder ordinary hostile-site rate-limit replicas fallback failures simulation comparison logins known-blocks control-plane
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates lists read fleet forwarder ordinary hostile-site rate-limit replicas fallback failures simulation comparison logins known-blocks control-plane
 
 # Sort the benchmarks by how they run. Those in_python are Python modules. Those of_image are Rust programs that measure
 # the programs of our image. Those in_rust are release builds in the packages of the API server.
@@ -18,14 +18,14 @@ for bench; do
             in_python+=("$bench")
             continue
             ;;
-        autoscale | closed-loop | fleet | forwarder | soak)
+        autoscale | closed-loop | fleet | forwarder | lists | soak)
             of_image+=("$bench")
             needs_image=true
             continue
             ;;
         crawl | read) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, fleet, forwarder, soak, ordinary, hostile-site, rate-limit, replicas, fallback, failures, simulation, comparison, logins, known-blocks and control-plane" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, lists, read, fleet, forwarder, soak, ordinary, hostile-site, rate-limit, replicas, fallback, failures, simulation, comparison, logins, known-blocks and control-plane" >&2
             exit 2
             ;;
     esac
@@ -106,7 +106,9 @@ fi
 # These benchmarks do little work themselves, so they are built like the tests. In a release build, the test support would enable
 # other features and compile the dependencies again.
 for bench in "${of_image[@]}"; do
-    "$step" "Benchmark $bench" cargo bench "${flags[@]}" --profile dev --bench "$bench"
+    selection=("$bench")
+    [ "$bench" != lists ] || selection=(creates -- --lists)
+    "$step" "Benchmark $bench" cargo bench "${flags[@]}" --profile dev --bench "${selection[@]}"
 done
 [ "${#in_rust[@]}" -gt 0 ] || exit 0
 

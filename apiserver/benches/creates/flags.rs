@@ -45,6 +45,9 @@ pub(crate) struct Plan {
     /// One short round with few proxies, in less than 90 seconds. The results are not representative.
     #[arg(long, env = "CREATES_BENCH_QUICK")]
     quick: bool,
+    /// Measure lists and a backup instead of creates, with as many leases as the proxies can have.
+    #[arg(long, env = "CREATES_BENCH_LISTS")]
+    pub(crate) lists: bool,
     /// Number of rounds. Results are medians over all rounds.
     #[arg(long, env = "CREATES_BENCH_ROUNDS", value_parser = clap::value_parser!(u16).range(1..=99))]
     rounds: Option<u16>,
@@ -109,7 +112,8 @@ impl Plan {
     }
 
     pub(crate) fn max_leases(&self) -> u16 {
-        self.max_leases.unwrap_or(if self.quick { 100 } else { 40 })
+        self.max_leases
+            .unwrap_or(if self.quick || self.lists { 100 } else { 40 })
     }
 
     /// Whether the fleet is the one with which the counts were recorded.

@@ -8,11 +8,13 @@
 //! rounds            measure each subject in each round
 //! traffic           measures the bytes that the store writes and reads for a create
 //! memory, sync      measure resident memory and the time of a sync to disk
+//! lists             measures lists and a backup instead, and writes target/bench/lists.json
 //! report            compares the results, and writes target/bench/creates.json
 //! ```
 
 mod flags;
 mod instant;
+mod lists;
 mod memory;
 mod report;
 mod rounds;
@@ -27,10 +29,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use bench_support::process::Traffic;
 use bench_support::progress::Progress;
 use bench_support::recorded::Recorded;
+use bench_support::table::Row;
 use bench_support::{load, machine, pods, run, table};
 use clap::Parser as _;
 use devcluster::{Cluster, Options};
@@ -38,8 +41,9 @@ use runtime_kit::Clock;
 use runtime_kit::clock::SystemClock;
 
 use crate::flags::{Flags, Plan, Role};
+use crate::lists::{CHART_LIMIT_MIB, Lists};
 use crate::memory::Resident;
-use crate::subjects::{Parts, Route, ServerKind, Subject};
+use crate::subjects::{Parts, Route, ServerKind, Subject, subject};
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -70,9 +74,20 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
         .durable()
         .dir(work.path().join("cluster"));
     let cluster = Cluster::start(options).await?;
-    let (measured, memory, traffic) =
-        measure_on_cluster(plan, &cluster, work.path(), &clock, &progress).await?;
+    let results = measure_on_cluster(plan, &cluster, work.path(), &clock, &progress).await?;
     drop(cluster);
+    let (measured, memory, traffic) = match results {
+        Results::Creates(measured, memory, traffic) => (measured, memory, traffic),
+        Results::Lists { rows, highest_mib } => {
+            table::write(&rows, &results_folder.join("lists.json"))?;
+            table::print(&rows);
+            ensure!(
+                highest_mib <= CHART_LIMIT_MIB,
+                "{highest_mib:.0} MiB is more than the chart allows"
+            );
+            return Ok(ExitCode::SUCCESS);
+        },
+    };
 
     let mut recorded = if plan.has_default_fleet() {
         Recorded::of("creates")?
@@ -105,15 +120,23 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
     })
 }
 
-/// Starts the servers on the control plane, and measures them. Returns the results of the rounds, the figures of
-/// memory, and the store's traffic for a create.
+enum Results {
+    /// The results of the rounds, the figures of memory, and the store's traffic for a create.
+    Creates(rounds::Measured, Vec<Resident>, Traffic),
+    Lists {
+        rows: Vec<Row>,
+        highest_mib: f64,
+    },
+}
+
+/// Starts the servers on the control plane, and measures them.
 async fn measure_on_cluster(
     plan: &Plan,
     cluster: &Cluster,
     folder: &Path,
     clock: &Arc<dyn Clock>,
     progress: &Progress,
-) -> Result<(rounds::Measured, Vec<Resident>, Traffic)> {
+) -> Result<Results> {
     let client = cluster.client().await?;
     setup::install_definitions(&client).await?;
     let groups = [
@@ -152,6 +175,20 @@ async fn measure_on_cluster(
     let mut subjects = parts.subjects()?;
 
     let answer = real_answer(&subjects, clock).await?;
+    if plan.lists {
+        servers::prepare_instant_peer(cluster, &instant, answer).await?;
+        let lists = Lists {
+            plan,
+            parts: &parts,
+            subjects: &subjects,
+            server: &lease_server.process,
+            folder,
+            clock,
+            progress,
+        };
+        let (rows, highest_mib) = Box::pin(lists.measure()).await?;
+        return Ok(Results::Lists { rows, highest_mib });
+    }
     let direct = subject(&subjects, ServerKind::Leases, Route::Direct)?;
     memory
         .extend(memory::with_leases(cluster, folder, direct, &lease_server.process, clock).await?);
@@ -167,7 +204,7 @@ async fn measure_on_cluster(
     for process in [&lease_server.process, &instant.process, &sample.process] {
         process.check_running()?;
     }
-    Ok((measured, memory, traffic))
+    Ok(Results::Creates(measured, memory, traffic))
 }
 
 /// Returns a real response of lease-apiserver to a create. The instant peer sends it too, so that both responses have
@@ -189,11 +226,4 @@ async fn real_answer(subjects: &[Subject], clock: &Arc<dyn Clock>) -> Result<Str
         .clean(vec![load::name_in(answer.as_bytes())?])
         .await?;
     Ok(answer.replacen(crawl_api::lease::LEASE_GROUP, instant::GROUP, 1))
-}
-
-fn subject(subjects: &[Subject], server_kind: ServerKind, route: Route) -> Result<&Subject> {
-    subjects
-        .iter()
-        .find(|subject| subject.server_kind == server_kind && subject.route == route)
-        .with_context(|| format!("no subject {} {}", server_kind.name(), route.name()))
 }

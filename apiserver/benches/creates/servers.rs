@@ -34,7 +34,7 @@ pub(crate) async fn start_lease_apiserver(cluster: &Cluster, folder: &Path) -> R
         .register_apiservice(LEASE_GROUP, LEASE_VERSION, port)
         .await?;
     let kubeconfig = cluster.user_kubeconfig("lease-apiserver", &["system:masters"])?;
-    let mut command = Command::new(program("lease-apiserver", BUILT));
+    let mut command = Command::new(lease_apiserver_program());
     command
         .arg("--kubeconfig")
         .arg(kubeconfig)
@@ -52,10 +52,19 @@ pub(crate) async fn start_lease_apiserver(cluster: &Cluster, folder: &Path) -> R
         .arg("--tls-private-key-file")
         .arg(&registered.files.key)
         .arg("--store")
-        .arg(format!("redb://{}", folder.join("leases.redb").display()));
+        .arg(store_url(folder));
     let process = cluster.spawn("lease-apiserver", command)?;
     wait_for_api(cluster, &process, LEASE_GROUP, LEASE_VERSION).await?;
     Ok(Served { process, port })
+}
+
+pub(crate) fn lease_apiserver_program() -> PathBuf {
+    program("lease-apiserver", BUILT)
+}
+
+/// The value of `--store` for the store in `folder`.
+pub(crate) fn store_url(folder: &Path) -> String {
+    format!("redb://{}", folder.join("leases.redb").display())
 }
 
 pub(crate) async fn start_instant_peer(cluster: &Cluster) -> Result<Served> {

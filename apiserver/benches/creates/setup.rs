@@ -43,7 +43,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// The number of proxies that are created at the same time.
 const WRITERS: usize = 16;
 
-/// Creates the namespace and the ServiceAccount of the clients, and lets them create, get and delete objects in these
+/// Creates the namespace and the ServiceAccount of the clients, and lets them create, read and delete objects in these
 /// API groups.
 pub(crate) async fn create_caller(client: &Client, groups: &[&str]) -> Result<()> {
     let namespaces = Api::<Namespace>::all(client.clone());
@@ -63,7 +63,7 @@ pub(crate) async fn create_caller(client: &Client, groups: &[&str]) -> Result<()
     let role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1",
         "kind": "ClusterRole",
-        "rules": [{ "apiGroups": groups, "resources": ["*"], "verbs": ["create", "get", "delete"] }],
+        "rules": [{ "apiGroups": groups, "resources": ["*"], "verbs": ["create", "get", "list", "delete"] }],
     });
     apply(&Api::<ClusterRole>::all(client.clone()), CRAWLERS, role).await?;
     let binding = json!({

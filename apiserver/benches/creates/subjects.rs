@@ -275,8 +275,8 @@ impl Parts<'_> {
         })
     }
 
-    /// A target that deletes objects at kube-apiserver, as an administrator.
-    fn administrator(&self, path: &str) -> Result<Target> {
+    /// A target that reaches kube-apiserver as an administrator.
+    pub(crate) fn administrator(&self, path: &str) -> Result<Target> {
         let ca = self.cluster.client_ca();
         let pair = ca.client("bench:cleaner", &["system:masters"])?;
         Ok(Target {
@@ -285,6 +285,18 @@ impl Parts<'_> {
             ..self.through_aggregator(path, "")?
         })
     }
+}
+
+/// The one of `subjects` with this server and route.
+pub(crate) fn subject(
+    subjects: &[Subject],
+    server_kind: ServerKind,
+    route: Route,
+) -> Result<&Subject> {
+    subjects
+        .iter()
+        .find(|subject| subject.server_kind == server_kind && subject.route == route)
+        .with_context(|| format!("no subject {} {}", server_kind.name(), route.name()))
 }
 
 /// The lease that all clients create, for this API group.
