@@ -24,7 +24,7 @@ impl Default for HistoryLimits {
     fn default() -> Self {
         Self {
             changes: 16_384,
-            bytes: 32 * 1024 * 1024,
+            bytes: 16 * 1024 * 1024,
         }
     }
 }
