@@ -115,7 +115,6 @@ async fn leave_sessions(crawler: &User) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: own-control-plane"]
-#[expect(clippy::print_stdout, reason = "it reports figures")]
 async fn one_namespace_adds_at_most_128_mib() {
     let cluster = TestCluster::start().await;
     for number in 0..4 {
