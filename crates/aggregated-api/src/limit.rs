@@ -1,6 +1,7 @@
 //! A limit that all users share, and the guard with which one request uses a part of it.
 //!
-//! Only [`Usage`] changes what is in use: it takes back all that it has added when it is dropped.
+//! Only [`Usage`] changes what is in use: it takes back all that it has added when it is dropped. The users
+//! of one [party](User::party) count as one.
 
 use std::sync::Arc;
 
@@ -53,7 +54,7 @@ impl Usage {
     /// - Nothing is in use, so that even a response that is larger than the whole limit can be sent.
     /// - The user is in `system:masters`.
     pub(crate) fn try_grow(&mut self, by: usize) -> bool {
-        let name = &self.user.name;
+        let name = self.user.party();
         let mut held = self.limit.held.lock();
         let is_fair = held.allows(name, by, self.limit.capacity);
         let is_guaranteed = held.held_by(name).saturating_add(by) <= self.limit.guaranteed;
@@ -79,7 +80,7 @@ impl Usage {
         let amount = amount.min(self.limit.capacity / 2);
         if amount > self.amount {
             let mut held = self.limit.held.lock();
-            held.add(&self.user.name, amount - self.amount);
+            held.add(self.user.party(), amount - self.amount);
             self.amount = amount;
         }
     }
@@ -98,6 +99,31 @@ pub(crate) fn too_many_unread_responses() -> ApiError {
 impl Drop for Usage {
     fn drop(&mut self) {
         let mut held = self.limit.held.lock();
-        held.remove(&self.user.name, self.amount);
+        held.remove(self.user.party(), self.amount);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_service_accounts_of_a_namespace_count_as_one_user() {
+        let limit = Limit::new(100, 10);
+        let usage_of = |name: &str| {
+            limit.usage_of(&Arc::new(User {
+                name: name.to_owned(),
+                ..User::default()
+            }))
+        };
+        let mut first = usage_of("system:serviceaccount:shop:a");
+        first.grow_to(50);
+        assert!(!usage_of("system:serviceaccount:shop:b").try_grow(1));
+        assert!(usage_of("system:serviceaccount:news:a").try_grow(10));
+        drop(first);
+        let mut alice = usage_of("oidc:alice");
+        alice.grow_to(50);
+        assert!(usage_of("oidc:bob").try_grow(10));
+        assert!(usage_of("system:serviceaccount:shop:b").try_grow(10));
     }
 }

@@ -70,6 +70,15 @@ impl User {
         }
     }
 
+    /// The name under which the user's requests count towards a limit. The `ServiceAccounts` of a namespace share one,
+    /// because its team could make any number of them.
+    pub(crate) fn party(&self) -> &str {
+        match self.name.rsplit_once(':') {
+            Some((namespace, _)) if namespace.starts_with("system:serviceaccount:") => namespace,
+            _ => &self.name,
+        }
+    }
+
     /// Whether the request has no credentials.
     pub(crate) fn is_anonymous(&self) -> bool {
         self.name == USER_ANONYMOUS

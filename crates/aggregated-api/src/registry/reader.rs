@@ -58,7 +58,7 @@ impl Effort {
 pub(crate) struct Readers {
     threads: Arc<Semaphore>,
     memory: Arc<Limit>,
-    /// The users who have a list under way, by name.
+    /// The users who have a list under way, by [`User::party`].
     users: Mutex<HashMap<Box<str>, Weak<UserQueues>>>,
 }
 
@@ -83,7 +83,7 @@ impl Readers {
     pub(crate) fn reader(&self, user: &Arc<User>) -> Reader {
         Reader {
             threads: Arc::clone(&self.threads),
-            queues: self.queues_of(&user.name),
+            queues: self.queues_of(user.party()),
             held: Arc::new(Mutex::new(Held {
                 memory: self.memory.usage_of(user),
                 quick_list: None,
