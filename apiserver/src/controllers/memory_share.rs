@@ -7,6 +7,7 @@
 //! The other tables that requests fill are small, and have fixed limits.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use aggregated_api::error::ApiError;
 use futures::{StreamExt, TryStreamExt};
@@ -14,19 +15,21 @@ use futures::{StreamExt, TryStreamExt};
 use super::{CONCURRENCY, ControllerContext};
 use crate::allocator::NamespaceMemory;
 
-/// How often a cached object counts, because the response to a list is a copy of it.
+/// How often a cached object counts, because an unread list keeps its previous version.
 const COPIES_OF_OBJECTS: usize = 2;
 /// The bytes that are freed beyond the excess, so that the next requests find room at once.
 const HEADROOM: usize = 1 << 20;
 /// The number of cooldowns that the reports of a namespace may cause, however full its share is.
 const GUARANTEED_COOLDOWNS: usize = 1000;
+/// The pause after a search for sessions and sites that has found none. A search holds up the grants
+/// of all namespaces.
+const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
 /// The lock of the request that makes room. Others would otherwise take the deletes that it has
 /// not finished for memory that cannot be freed.
 ///
-/// It guards the bytes at which each namespace was last found to have nothing to lose, so that
-/// repeated requests are refused without another search.
-pub(super) type RoomLock = tokio::sync::Mutex<HashMap<String, usize>>;
+/// It guards the monotonic times at which the namespaces' [`SEARCH_PAUSE`] ends.
+pub(super) type RoomLock = tokio::sync::Mutex<HashMap<String, Duration>>;
 
 /// The estimated memory of a namespace, in bytes.
 struct Account {
@@ -62,14 +65,11 @@ impl ControllerContext {
         account.total().saturating_sub(limit)
     }
 
-    /// Whether a report of this namespace may cause a cooldown. A quarter of the share is kept from
-    /// such cooldowns, because a crawler that meets many bans must still get leases.
+    /// Whether a report of this namespace may cause a cooldown, after it has made room.
     pub(crate) fn has_room_for_cooldown(&self, namespace: &str) -> bool {
-        let Account {
-            objects, allocator, ..
-        } = self.account(namespace);
-        allocator.cooldowns < GUARANTEED_COOLDOWNS
-            || objects + allocator.needed < allocator.share - allocator.share / 4
+        let memory = self.allocator.memory(namespace);
+        memory.cooldowns < GUARANTEED_COOLDOWNS
+            || (memory.cooldowns < memory.max_cooldowns() && self.excess(namespace, HEADROOM) == 0)
     }
 
     /// Whether [`Self::make_room`] would probably succeed. It changes nothing.
@@ -90,7 +90,9 @@ impl ControllerContext {
     }
 
     async fn free_memory(&self, namespace: &str, margin: usize) -> Result<bool, ApiError> {
-        let mut exhausted_at = self.room_lock.lock().await;
+        let mut pauses = self.room_lock.lock().await;
+        let now = self.clock.elapsed();
+        pauses.retain(|_, end| *end > now);
         // Reports go on while the store accepts no writes, so a failure must not stop the next steps.
         let deleted = self.delete_oldest_ended_leases(namespace, margin).await;
         loop {
@@ -103,14 +105,14 @@ impl ControllerContext {
                 self.past_bindings.free(namespace, excess + HEADROOM);
                 continue;
             }
-            if exhausted_at.get(namespace) == Some(&before.total()) {
+            if pauses.contains_key(namespace) {
                 return deleted.map(|()| false);
             }
             let bytes = excess + HEADROOM;
             let sites = self.allocator.forget_least_used(namespace, bytes);
             let remembered = self.allocator.memory(namespace).remembered;
             if sites.is_empty() && remembered >= before.allocator.remembered {
-                exhausted_at.insert(namespace.to_owned(), before.total());
+                pauses.insert(namespace.to_owned(), now + SEARCH_PAUSE);
                 return deleted.map(|()| false);
             }
             futures::stream::iter(sites)

@@ -8,9 +8,8 @@ use crate::allocator::model::constraints::SessionKey;
 
 /// The bytes of an active lease beside its object: its indexes, its holder and its pace.
 const LEASE_BYTES: usize = 3000;
-/// The bytes of a cooldown beside its object.
-const COOLDOWN_BYTES: usize = 1200;
-/// What the object of a learned site or of a reported cooldown typically counts, in bytes.
+/// What the object of a learned site or of a reported cooldown typically counts, in bytes. For a
+/// cooldown, that also covers the allocator's entry.
 const OBJECT_BYTES: usize = 2400;
 
 /// The estimated memory of a namespace in the allocator, in bytes.
@@ -18,8 +17,7 @@ const OBJECT_BYTES: usize = 2400;
 pub struct NamespaceMemory {
     /// What the namespace may have in the whole server.
     pub share: usize,
-    /// Its active leases and its cooldowns, which the allocator must keep. The objects of the
-    /// cooldowns that it has reported to other namespaces are included.
+    /// Its active leases, and the cooldowns that it has reported to other namespaces.
     pub needed: usize,
     /// Its sessions, its sites, and the counts for its selectors.
     pub remembered: usize,
@@ -28,6 +26,14 @@ pub struct NamespaceMemory {
     pub foreign_objects: usize,
     /// The number of cooldowns that it has created or reported.
     pub cooldowns: usize,
+}
+
+impl NamespaceMemory {
+    /// The number of cooldowns that leave a quarter of the share free, because a crawler that meets
+    /// many bans must still get leases.
+    pub(crate) fn max_cooldowns(&self) -> usize {
+        (self.share - self.share / 4) / OBJECT_BYTES
+    }
 }
 
 enum Forgettable {
@@ -41,7 +47,6 @@ impl State {
         NamespaceMemory {
             share: self.quotas.memory_share(),
             needed: self.leases.number_in(namespace) * LEASE_BYTES
-                + cooldowns.caused * COOLDOWN_BYTES
                 + cooldowns.reported_to_others * OBJECT_BYTES,
             remembered: self.sessions.memory(namespace)
                 + self.sites.memory(namespace)

@@ -167,7 +167,7 @@ impl BanHistory {
         random: f64,
     ) -> (u32, Duration) {
         self.forget_old(now);
-        self.forget_surplus(&key.namespace);
+        self.make_room_for(&key);
         let level = self.get(&key).streak(kind).level + 1;
         let cooldown_end = now + kind.cooldown(self.times, level, random).max(retry_after);
         self.set(key, kind, level, cooldown_end);
@@ -337,12 +337,15 @@ impl BanHistory {
         }
     }
 
-    fn forget_surplus(&mut self, namespace: &str) {
-        let max = self.limits.scale(MAX_EXITS);
-        let surplus = self.by_end.len_of(namespace).saturating_sub(max);
-        let oldest: Vec<_> = self.by_end.of(namespace).take(surplus).cloned().collect();
-        for (_, key) in oldest {
-            self.forget(&key);
+    /// Forgets at most one exit, so a stored history that is above the limit stays, but does not grow.
+    fn make_room_for(&mut self, key: &HistoryKey) {
+        let is_full = self.by_end.len_of(&key.namespace) >= self.limits.scale(MAX_EXITS);
+        let oldest = self.by_end.of(&key.namespace).next();
+        if is_full
+            && !self.exits.contains_key(key)
+            && let Some((_, oldest)) = oldest.cloned()
+        {
+            self.forget(&oldest);
         }
     }
 }

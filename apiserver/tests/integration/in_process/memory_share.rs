@@ -229,6 +229,40 @@ async fn check_that_only_growth_is_refused(server: &Server, running: &Value) {
 
 #[tokio::test]
 #[ignore = "group: slow"]
+async fn a_ban_starts_its_cooldown_while_the_share_has_room() {
+    let server = Server::start().await;
+    server.exits(3);
+    let until = (server.clock.now() + Duration::from_hours(1)).to_string();
+    for number in 0..1000 {
+        let spec = json!({"exitIP": format!("2001:db8::{number}"), "until": until});
+        let cooldown = json!({"metadata": {"name": format!("c{number}")}, "spec": spec});
+        let (code, answer) = server
+            .post_in("crawlers", "proxycooldowns", &cooldown)
+            .await;
+        assert_eq!(code, 201, "{answer}");
+    }
+    // With these, more than four fifths of the share are in use.
+    for number in 0..1750 {
+        assert_eq!(server.create_large_site(number).await.0, 201);
+    }
+    let cooldowns = &server.context.collections.cooldowns;
+    let before = cooldowns.counts("crawlers");
+    let spec = json!({"target": "shop.example"});
+    server.grant(&lease("banned", &spec)).await;
+    let ban = json!({"result": "Banned"});
+    let status = server.report_status("banned", &ban).await;
+    assert!(status["restUntil"].is_string(), "{status}");
+
+    let is_cached = async || Some(cooldowns.counts("crawlers")).filter(|now| now.all > before.all);
+    let bytes = server.until("the cooldown", is_cached).await.memory - before.memory;
+    assert!(
+        20_000 * 2 * bytes < 56 << 20,
+        "a cooldown has {bytes} bytes"
+    );
+}
+
+#[tokio::test]
+#[ignore = "group: slow"]
 async fn the_documented_numbers_of_leases_sites_and_sessions_fit_together() {
     let server = Server::start().await;
     for number in 0..10 {
