@@ -117,7 +117,7 @@ struct State {
     is_leader: bool,
     /// Whether the watch has listed the namespaces at least once.
     is_listed: bool,
-    /// Whether the watch has failed since its last event, so that it may have missed changes.
+    /// Whether the watch has failed recently and had no event since, so that it may have missed changes.
     is_interrupted: bool,
 }
 
@@ -158,8 +158,8 @@ impl Namespaces {
         self.changed.notify_one();
     }
 
-    pub fn observe_interruption(&self) {
-        self.state.lock().is_interrupted = true;
+    pub fn observe_interruption(&self, is_interrupted: bool) {
+        self.state.lock().is_interrupted = is_interrupted;
     }
 }
 

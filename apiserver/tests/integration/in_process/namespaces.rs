@@ -305,7 +305,7 @@ async fn neither_an_error_nor_a_wrong_event_counts_as_a_deletion() {
     cluster.crawl().await;
     let server = &cluster.server;
     server.lookup.namespaces.lock().is_down = true;
-    server.context.namespaces.observe_interruption();
+    server.context.namespaces.observe_interruption(true);
     server.clock.advance(Duration::from_secs(5));
     cluster.assert_kept().await;
 
