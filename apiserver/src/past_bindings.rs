@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 use runtime_kit::tables::shrink_if_sparse;
 
+use crate::allocator::lease::LeaseKey;
 use crate::allocator::{Counts, NamespaceQueues};
 use crate::binding_log::BindingLog;
 use crate::objects::lease::binding::{Binding, MAX_REPORT_DELAY};
@@ -34,11 +35,11 @@ pub struct PastBindings {
 }
 
 /// Identifies a binding by the uid of the proxy and the binding's serial number on it.
-type BindingId = (Arc<str>, i64);
+pub(crate) type BindingId = (Arc<str>, i64);
 
 #[derive(Debug, Default)]
 struct Bindings {
-    by_id: HashMap<BindingId, Box<Binding>>,
+    by_id: HashMap<BindingId, Box<Remembered>>,
     /// The last binding by namespace and name of the lease.
     by_lease: HashMap<(Arc<str>, Arc<str>), BindingId>,
     oldest_first: NamespaceQueues<Added>,
@@ -46,6 +47,13 @@ struct Bindings {
     exchanged: usize,
     /// The bytes of the bindings, by namespace.
     memory: Counts,
+}
+
+#[derive(Debug)]
+struct Remembered {
+    binding: Binding,
+    /// The binding that a lease of this name had before.
+    previous: Option<BindingId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,14 +98,15 @@ impl PastBindings {
         let lease = lease_name(&binding);
         let namespace = Arc::clone(&binding.lease.namespace);
         let mut bindings = self.bindings.lock();
-        bindings.by_lease.insert(lease, id.clone());
+        let previous = bindings.by_lease.insert(lease, id.clone());
         // The write that was to end the binding may have failed, so a later call has the true end.
         if let Some(known) = bindings.by_id.get_mut(&id) {
-            known.ended_at = binding.ended_at;
+            known.binding.ended_at = binding.ended_at;
             return;
         }
         bindings.memory.add(&namespace, memory(&binding));
-        bindings.by_id.insert(id.clone(), Box::new(binding));
+        let remembered = Box::new(Remembered { binding, previous });
+        bindings.by_id.insert(id.clone(), remembered);
         let added = Added { id, is_exchanged };
         bindings.oldest_first.insert(&namespace, (now, added));
         bindings.exchanged += usize::from(is_exchanged);
@@ -132,10 +141,24 @@ impl PastBindings {
                 .get(&(namespace.into(), name.into()))?
                 .clone(),
         };
-        let binding = bindings.by_id.get(&id)?;
+        let binding = &bindings.by_id.get(&id)?.binding;
         let lease = &binding.lease;
         let is_of_this_lease = *lease.namespace == *namespace && *lease.name == *name;
-        is_of_this_lease.then(|| Binding::clone(binding))
+        is_of_this_lease.then(|| binding.clone())
+    }
+
+    /// The past bindings of a lease, beginning with the latest.
+    pub(crate) fn of_lease(&self, lease: &LeaseKey) -> Vec<BindingId> {
+        let bindings = self.bindings.lock();
+        let name = (Arc::clone(&lease.namespace), Arc::clone(&lease.name));
+        let find = |id: Option<&BindingId>| bindings.by_id.get_key_value(id?);
+        let latest = find(bindings.by_lease.get(&name));
+        std::iter::successors(latest, |(_, later)| find(later.previous.as_ref()))
+            // A binding that was forgotten and added again could close a circle.
+            .take(bindings.by_id.len())
+            .take_while(|(_, past)| past.binding.lease.uid == lease.uid)
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     /// Forgets the bindings of a deleted namespace, so that the next one cannot report on them.
@@ -189,7 +212,7 @@ impl Bindings {
     /// Takes the binding of an entry in `oldest_first` out of all tables.
     fn forget(&mut self, entry: &(Duration, Added)) {
         let (_, Added { id, is_exchanged }) = entry;
-        let Some(binding) = self.by_id.remove(id) else {
+        let Some(binding) = self.by_id.remove(id).map(|it| it.binding) else {
             return;
         };
         let namespace = &binding.lease.namespace;

@@ -24,7 +24,7 @@ const MAX_PER_PROXY: usize = 1000;
 /// The token of a revoked binding, and the Unix time of its revocation.
 type Revocation = (i64, i64);
 
-/// The revocations of all proxies, by their uid. The oldest come first.
+/// The revocations of all proxies, by their uid. The first of a proxy is dropped first.
 #[derive(Debug, Default)]
 pub struct Revocations(Mutex<HashMap<String, Vec<Revocation>>>);
 
@@ -52,6 +52,19 @@ impl Revocations {
             revocations.remove(0);
         }
         revocations.push((token, now));
+    }
+
+    /// Notes an earlier binding of a revoked lease, if its proxy has room. It is the first to be dropped, so it never
+    /// displaces a binding that was live. Only the proxy's next record stores it.
+    pub(crate) fn add_earlier(&self, proxy_uid: &str, token: i64, now: Timestamp) {
+        let now = now.as_second();
+        let mut by_proxy = self.0.lock();
+        let revocations = by_proxy.entry(proxy_uid.to_owned()).or_default();
+        revocations.retain(|(_, at)| now - at < MAX_AGE_SECONDS);
+        let is_known = revocations.iter().any(|(other, _)| *other == token);
+        if !is_known && revocations.len() < MAX_PER_PROXY {
+            revocations.insert(0, (token, now));
+        }
     }
 
     /// The operation that stores the revocations of a proxy.
@@ -107,6 +120,20 @@ mod tests {
         revoke(&revocations, 2, 0);
         revoke(&revocations, 2, 1);
         assert_eq!(revoked(&revocations, &[1]), [2]);
+    }
+
+    #[test]
+    fn an_earlier_binding_displaces_no_other() {
+        let revocations = Revocations::default();
+        for token in 1..=999 {
+            revoke(&revocations, token, 0);
+        }
+        for token in [1, 2000, 2001] {
+            revocations.add_earlier("p", token, Timestamp::UNIX_EPOCH);
+        }
+        assert_eq!(revoked(&revocations, &[])[..2], [2000, 1]);
+        revoke(&revocations, 1000, 0);
+        assert_eq!(revoked(&revocations, &[]), (1..=1000).collect::<Vec<_>>());
     }
 
     #[test]

@@ -25,7 +25,7 @@ impl ControllerContext {
         is_revoked: bool,
     ) -> Result<TxnExtras, ApiError> {
         let uid = fields::uid(lease);
-        let loses_tunnels = is_revoked || self.access.why_suspended(uid).is_some();
+        let loses_tunnels = self.revoke_past_bindings(lease, is_revoked);
         let revoked = loses_tunnels.then(|| self.login_of(lease)).flatten();
         let Some((proxy_uid, token)) = revoked else {
             return Ok(self.allocator.release(uid).await?);
@@ -36,6 +36,23 @@ impl ControllerContext {
         let mut extras = self.allocator.release(uid).await?;
         extras.ops.extend(self.revocations.put(proxy_uid));
         Ok(extras)
+    }
+
+    /// Decides whether an ending lease loses its tunnels, and if so revokes its bindings on the proxies that it has left.
+    pub(crate) fn revoke_past_bindings(&self, lease: &ProxyLease, is_revoked: bool) -> bool {
+        if !is_revoked && self.access.why_suspended(fields::uid(lease)).is_none() {
+            return false;
+        }
+        let now = self.clock.now();
+        for (proxy_uid, token) in self.past_bindings.of_lease(&fields::key(lease)) {
+            let proxy = self.allocator.proxy(&proxy_uid);
+            if proxy.is_some_and(|proxy| proxy.has_login_per_lease()) {
+                self.revocations.add_earlier(&proxy_uid, token, now);
+                let is_urgent = false;
+                self.allocator.retry_endpoint(&proxy_uid, is_urgent);
+            }
+        }
+        true
     }
 
     /// The uid of a lease's proxy and its token there, unless that proxy is known to have one login for all.

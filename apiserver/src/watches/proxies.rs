@@ -13,10 +13,10 @@ use runtime_kit::decode::Unreadable;
 use runtime_kit::watch::CompleteList;
 
 use super::WatchHandler;
+use crate::allocator::disposition::REASON_PROXY_GONE;
 use crate::allocator::proxy_info::ProxyInfo;
 use crate::cluster::cache::WatchState;
 use crate::controllers::ControllerContext;
-use crate::objects::lease::status::REASON_PROXY_GONE;
 
 /// How long a list of proxies waits for their credentials.
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);

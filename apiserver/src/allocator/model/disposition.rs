@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use crawl_api::conditions;
+use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{NotAccepting, Proxy};
 use jiff::Timestamp;
+
+/// The reason of a lease whose `Proxy` was deleted.
+pub const REASON_PROXY_GONE: &str = "ProxyGone";
 
 /// What the state of a proxy means for the leases that it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +38,15 @@ impl LeaseDisposition {
                     return Self::Revoke { reason };
                 }
             }
+        }
+        // The operator ends the logins of an existing VM as soon as its Proxy is deleted, whatever finalizers keep that.
+        let login_kinds = [proxy.spec.login_kind(), proxy.present_login_kind()];
+        if proxy.metadata.deletion_timestamp.is_some()
+            && !proxy.is_managed()
+            && login_kinds.contains(&LoginKind::PerLease)
+        {
+            let reason = REASON_PROXY_GONE;
+            return Self::Revoke { reason };
         }
         let drain = proxy
             .is_marked_for_drain()
@@ -89,6 +102,22 @@ mod tests {
         assert_eq!(first, LeaseDisposition::Drain { deadline: at(160) });
         let later = LeaseDisposition::of(&proxy, Some(&first), at(150));
         assert_eq!(later, first);
+    }
+
+    #[test]
+    fn a_deleted_proxy_drains_unless_its_logins_end_at_once() {
+        let is_revoked = |mode: &str, per_lease: bool| {
+            let proxy = serde_json::json!({
+                "metadata": {"deletionTimestamp": "1970-01-01T00:00:00Z"},
+                "spec": {"mode": mode, "auth": {"secretRef": {"name": "key"}, "perLease": per_lease}},
+            });
+            let proxy = serde_json::from_value(proxy).unwrap();
+            let disposition = LeaseDisposition::of(&proxy, None, Timestamp::UNIX_EPOCH);
+            matches!(disposition, LeaseDisposition::Revoke { .. })
+        };
+        assert!(is_revoked("External", true));
+        assert!(!is_revoked("External", false));
+        assert!(!is_revoked("Managed", true));
     }
 
     #[test]

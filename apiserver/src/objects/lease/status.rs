@@ -28,8 +28,6 @@ const REASON_WAIT_TIMED_OUT: &str = "WaitTimedOut";
 const REASON_NOT_RENEWED: &str = "NotRenewed";
 /// The lease still existed at the deadline of a drain.
 pub const REASON_DRAIN_TIMED_OUT: &str = "DrainTimedOut";
-/// The `Proxy` was deleted.
-pub const REASON_PROXY_GONE: &str = "ProxyGone";
 /// The lease was deleted, or a report has ended it.
 pub const REASON_RELEASED: &str = "Released";
 

@@ -25,17 +25,20 @@ impl DeleteStrategy<ProxyLease> for LeaseStrategy {
         }
         self.past_bindings.add(old);
         let key = fields::key(old);
+        let is_revoked = !status::is_held_by(old, &ctx.user.name);
         Ok(match status::phase(old) {
             LeasePhase::Bound => {
-                let is_revoked = !status::is_held_by(old, &ctx.user.name);
                 let extras = self.context.free_slot(old, is_revoked).await?;
                 let ended = EndedBinding::of(old, DELETED, Some(&ctx.user.name), ctx.now);
                 self.past_bindings.log().log_on_commit(ended, extras)
             },
-            LeasePhase::Pending => TxnExtras::with_hook(DeleteWaiting {
-                allocator: self.allocator.clone(),
-                key: Some(key),
-            }),
+            LeasePhase::Pending => {
+                self.context.revoke_past_bindings(old, is_revoked);
+                TxnExtras::with_hook(DeleteWaiting {
+                    allocator: self.allocator.clone(),
+                    key: Some(key),
+                })
+            },
             LeasePhase::Expired | LeasePhase::Revoked => TxnExtras::with_hook(DeleteEnded {
                 ended_leases: Arc::clone(&self.ended_leases),
                 key,

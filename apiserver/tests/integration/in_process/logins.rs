@@ -134,6 +134,41 @@ async fn an_exchange_ends_the_binding_on_the_old_proxy() {
 }
 
 #[tokio::test]
+async fn a_revocation_reaches_the_proxies_that_the_lease_has_left() {
+    let server = Server::start().await;
+    for name in ["a", "b", "c"] {
+        server.proxy_with_key(name, KEY).await;
+    }
+    let spec = json!({"target": SITE, "keepsPace": true, "crawl": {"id": "c"}});
+    // An earlier lease of the same name is released by its holder, and keeps its tunnels.
+    server.create(&CRAWLER, &lease("shop", &spec)).await;
+    assert_eq!(server.delete(&CRAWLER, "shop").await.0, 200);
+    let (_, created) = server.create(&CRAWLER, &lease("shop", &spec)).await;
+    let mut statuses = vec![created["status"].clone()];
+    let offer = json!({"result": "OK", "rotation": {"idleMilliseconds": 0}});
+    for _ in 0..2 {
+        server.pass_seconds(30).await;
+        let report = server.report_status("shop", &offer).await;
+        assert_eq!(report["rotation"]["outcome"], "Exchanged");
+        statuses.push(report["rotation"]["lease"].clone());
+    }
+    server.pass_seconds(30).await;
+    let manager = Caller::named("manager");
+    assert_eq!(server.delete(&manager, "shop").await.0, 200);
+
+    for proxy in ["a", "b", "c"] {
+        let on_proxy = statuses.iter().filter(|it| proxy_name(it) == proxy);
+        let wanted: Vec<_> = on_proxy.map(token).collect();
+        let is_revoked = async || {
+            let mut revoked = server.bindings_with(proxy, &[]).await.revoked_tokens;
+            revoked.sort_unstable();
+            (revoked == wanted).then_some(())
+        };
+        server.until("the revocations", is_revoked).await;
+    }
+}
+
+#[tokio::test]
 async fn a_restart_keeps_the_logins_and_a_lost_store_ends_them() {
     let server = Server::start().await;
     server.proxy_with_key("a", KEY).await;
