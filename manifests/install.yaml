@@ -3411,6 +3411,14 @@ metadata:
   name: proxy-operator
   namespace: proxy-operator
 ---
+# The operator copies the keys of existing VMs into this Secret. It may not create one itself, because that permission would
+# yield the token of any ServiceAccount in this namespace.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: proxy-operator-vm-keys
+  namespace: proxy-operator
+---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -3954,6 +3962,17 @@ rules:
   verbs: [get, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: proxy-operator-vm-keys
+  namespace: proxy-operator
+rules:
+- apiGroups: [""]
+  resources: [secrets]
+  resourceNames: [proxy-operator-vm-keys]
+  verbs: [get, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: lease-apiserver-certificate
@@ -3990,6 +4009,20 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: proxy-operator-abandoned-instances
+subjects:
+- kind: ServiceAccount
+  name: proxy-operator
+  namespace: proxy-operator
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: proxy-operator-vm-keys
+  namespace: proxy-operator
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: proxy-operator-vm-keys
 subjects:
 - kind: ServiceAccount
   name: proxy-operator

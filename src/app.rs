@@ -275,9 +275,10 @@ async fn build_providers(
 }
 
 /// The settings of the Proxy controller, from the flags.
-pub(crate) fn settings(args: &OperatorArgs, cluster_id: String) -> Settings {
+pub(crate) fn settings(args: &OperatorArgs, cluster_id: String, namespace: &str) -> Settings {
     Settings {
         cluster_id,
+        namespace: namespace.to_owned(),
         name_prefix: args.instance_name_prefix.clone(),
         dry_run: args.dry_run,
         polls: PollIntervals {

@@ -97,7 +97,7 @@ impl Startup {
             leases.clone(),
             events.clone(),
             Arc::clone(clock),
-            settings(args, cluster_id.clone()),
+            settings(args, cluster_id.clone(), namespace),
         );
         let mut pool_context = pool::Context::new(
             client.clone(),

@@ -6,6 +6,8 @@ use std::convert::Infallible;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 
+use crawl_api::endpoint::Endpoint;
+use crawl_api::logins::SigningKey;
 use crawl_api::proxy::HealthCheck;
 use crawl_api::proxy_credentials::Credentials;
 use prometheus::Registry;
@@ -145,6 +147,12 @@ impl Engine {
     /// `None` if the engine has no key for this proxy.
     pub fn end_logins(&self, uid: &str) -> Option<LastList> {
         self.probe_loops.proxies.end_logins(uid)
+    }
+
+    /// The endpoint of an existing VM, and the last key with which it has accepted a list of logins. Each new key is
+    /// announced on [`VerdictChanges`].
+    pub(crate) fn accepted_key(&self, uid: &str) -> Option<(Endpoint, SigningKey)> {
+        self.probe_loops.proxies.accepted_key(uid)
     }
 
     /// The published verdict. Except when [`Self::upsert`] changes the endpoint, each change is

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crawl_api::conditions::{REASON_LEASE_API_UNAVAILABLE, REASON_LIST_NOT_ACCEPTED};
-use crawl_api::logins::{Bindings, LoginList};
+use crawl_api::logins::{Bindings, LoginList, SigningKey};
 
 use super::monitored_proxies::ListSignals;
 use super::probe_loop::ProbeLoops;
@@ -45,6 +45,8 @@ fn end_of_round(now: Duration) -> Duration {
 struct Machine {
     proxy: MonitoredProxy,
     settings: LoginSettings,
+    /// The last key that the machine has accepted, or else the first one that the task was given.
+    accepted_key: SigningKey,
     /// The highest serial that was sent to the machine, or that the machine has confirmed in an answer.
     serial: i64,
     /// The last list that the machine has accepted, and the monotonic time of that.
@@ -67,7 +69,8 @@ impl Machine {
         self.accepted
             .as_ref()
             .is_some_and(|(accepted, accepted_at)| {
-                accepted == list && now < *accepted_at + REPEAT_AFTER
+                let has_present_key = self.accepted_key == self.settings.key;
+                has_present_key && accepted == list && now < *accepted_at + REPEAT_AFTER
             })
     }
 }
@@ -84,11 +87,12 @@ impl ProbeLoops {
         };
         let mut machine = Machine {
             proxy,
+            accepted_key: settings.key.clone(),
             settings,
             serial: 0,
             accepted: None,
         };
-        let following = Box::pin(self.follow_bindings(&mut machine));
+        let following = Box::pin(self.follow_bindings(&mut machine, &signals));
         let _ended = signals.ended.run_until_cancelled(following).await;
         self.update_settings(&mut machine);
         let is_proxy_deleted = signals.is_proxy_deleted.load(Ordering::Acquire);
@@ -109,7 +113,7 @@ impl ProbeLoops {
     }
 
     /// Sends the machine its list in every round, and records in the proxy's verdict whether that works. It never returns.
-    async fn follow_bindings(&self, machine: &mut Machine) {
+    async fn follow_bindings(&self, machine: &mut Machine, signals: &ListSignals) {
         let uid = machine.proxy.uid.clone();
         // The first list has no bindings. It is sent at once, because the machine may still follow an earlier Proxy.
         let mut bindings = Err("it has not been asked yet".to_owned());
@@ -117,6 +121,10 @@ impl ProbeLoops {
         let mut without_problem_at = self.clock.elapsed();
         loop {
             let result = self.bring_up_to_date(machine, bindings).await;
+            if machine.accepted.is_some() && !machine.proxy.managed {
+                let key = &machine.accepted_key;
+                self.proxies.announce_key(&machine.proxy, signals, key);
+            }
             let now = self.clock.elapsed();
             // A problem is shown only for a healthy machine. If it boots or is down, the condition Healthy says so.
             let problem = result.err().filter(|_| self.proxies.is_healthy(&uid));
@@ -212,6 +220,9 @@ impl ProbeLoops {
     }
 
     /// Sends a list, and checks that the machine confirms its serial. An error says why the machine does not have the list.
+    ///
+    /// If the machine does not take the present key, the list is signed with the last one that it took. So logins also end
+    /// while the Proxy's Secret has a wrong key.
     async fn send(
         &self,
         machine: &mut Machine,
@@ -219,12 +230,16 @@ impl ProbeLoops {
         serial: i64,
     ) -> Result<(), String> {
         let key = &machine.settings.key;
-        let is_healthy = self.proxies.is_healthy(&machine.proxy.uid);
-        let _slot = self.slots.acquire(is_healthy).await;
-        let body = key.signed_list(list, serial);
-        let answer = self.prober.put_list(&machine.proxy, body).await?;
-        let Some(confirmed_serial) = key.confirmed_serial(&answer) else {
-            return Err("its answer is not signed with the key".into());
+        let confirmed_serial = match self.put_signed(&machine.proxy, key, list, serial).await {
+            Ok(confirmed_serial) => {
+                machine.accepted_key.clone_from(key);
+                confirmed_serial
+            },
+            Err(why) if machine.accepted_key == *key => return Err(why),
+            Err(why) => {
+                let sent = self.put_signed(&machine.proxy, &machine.accepted_key, list, serial);
+                sent.await.map_err(|_| why)?
+            },
         };
         // The clock of an earlier leader may have been ahead.
         machine.serial = machine.serial.max(confirmed_serial);
@@ -233,6 +248,29 @@ impl ProbeLoops {
         } else {
             Err("it has a newer list, perhaps of another Proxy with the same endpoint".into())
         }
+    }
+
+    /// Signs a list and sends it. Returns the serial that the machine confirms.
+    async fn put_signed(
+        &self,
+        proxy: &MonitoredProxy,
+        key: &SigningKey,
+        list: &LoginList,
+        serial: i64,
+    ) -> Result<i64, String> {
+        let _slot = self
+            .slots
+            .acquire(self.proxies.is_healthy(&proxy.uid))
+            .await;
+        let body = key.signed_list(list, serial);
+        // The login of the request comes from the key too.
+        let mut proxy = proxy.clone();
+        if let Some(logins) = &mut proxy.logins {
+            logins.key.clone_from(key);
+        }
+        let answer = self.prober.put_list(&proxy, body).await?;
+        key.confirmed_serial(&answer)
+            .ok_or_else(|| "its answer is not signed with the key".into())
     }
 
     /// Reads the live bindings of a proxy from the lease API. An error says why they are unknown.

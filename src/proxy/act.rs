@@ -28,7 +28,6 @@ use serde_json::{Value, json};
 
 use super::context::Context;
 use super::failure::{Error, ProvisioningFailure};
-use super::instance_credentials::InstanceCredentials;
 use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
@@ -222,11 +221,9 @@ impl Executor<'_> {
         Ok(Effect::Nothing)
     }
 
-    /// Copies the credentials that the instance accepts, or the key of an existing VM, into a Secret that the Proxy owns.
+    /// Copies the credentials that the instance accepts into a Secret that the Proxy owns.
     async fn keep_credentials(&self) {
-        let of_instance = self.observed.instance_credentials.clone();
-        let of_vm = || InstanceCredentials::of_existing_vm(self.proxy, self.observed);
-        if let Some(credentials) = of_instance.or_else(of_vm) {
+        if let Some(credentials) = self.observed.instance_credentials.clone() {
             instance_credentials::keep(self.ctx, self.proxy, self.observed, credentials).await;
         }
     }

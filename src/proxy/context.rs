@@ -15,6 +15,7 @@ use runtime_kit::{Clock, ErrorClass};
 
 use super::failure::ProvisioningFailure;
 use super::in_memory_state::InMemoryStates;
+use super::vm_keys::VmKeys;
 use crate::abandoned_instances::AbandonedInstances;
 use crate::brakes::allowance_state::Allowances;
 use crate::health::Engine;
@@ -40,6 +41,8 @@ pub struct PollIntervals {
 pub struct Settings {
     /// The UID of the namespace `kube-system`. Instances are tagged with it.
     pub cluster_id: String,
+    /// The namespace of the operator.
+    pub namespace: String,
     /// The prefix of instance names.
     pub name_prefix: String,
     /// Log creates and deletes instead of sending them.
@@ -52,6 +55,8 @@ pub struct Context {
     pub(super) client: Client,
     /// The record of instances that were left at their provider on purpose.
     pub(super) abandoned: AbandonedInstances,
+    /// The copies of the keys of existing VMs.
+    pub(super) vm_keys: VmKeys,
     pub(super) proxies: Store<Proxy>,
     /// The limits on creating and replacing instances that several Proxies share.
     pub(super) allowances: Allowances,
@@ -90,6 +95,7 @@ impl Context {
         settings: Settings,
     ) -> Self {
         Self {
+            vm_keys: VmKeys::new(client.clone(), &settings.namespace),
             client,
             abandoned,
             allowances: Allowances::new(proxies.clone(), pools),

@@ -4,14 +4,11 @@
 //! after a restart. `status.credentialsSecret` still names the original, so lease-apiserver needs the copy only after a
 //! change, and a proxy works without one.
 //!
-//! The key of an existing VM with `auth.perLease` is copied too, for the [last list](super::last_list).
-//!
 //! A deletion in the foreground removes a Proxy's Secrets while it still drains, so the operator restores the copy from
 //! memory. A finalizer on the Secret would block the deletion of its namespace, which takes away the operator's permission to
 //! remove it.
 
 use controller_kit::{patch_params, post_params};
-use crawl_api::endpoint::Endpoint;
 use crawl_api::names;
 use crawl_api::proxy::{Proxy, SecretVersion};
 use crawl_api::proxy_credentials;
@@ -33,7 +30,6 @@ pub(super) struct InstanceCredentials {
     /// The last version of their Secret that is known to have them.
     pub secret: SecretVersion,
     /// The hash of the instance's create request. It shows to which of the Proxy's successive instances the credentials belong.
-    /// For an existing VM, it is the hash of its endpoint.
     pub request_hash: String,
 }
 
@@ -42,13 +38,6 @@ impl InstanceCredentials {
     pub(super) fn of_request(observed: &Observed) -> Option<Self> {
         let request_hash = spec_hash::of_request(observed.request.as_ref()?);
         Self::in_secret(observed, request_hash)
-    }
-
-    /// The key of an existing VM with `auth.perLease`, as its Secret has it now.
-    pub(super) fn of_existing_vm(proxy: &Proxy, observed: &Observed) -> Option<Self> {
-        let endpoint = proxy.spec.endpoint.as_ref()?;
-        let found = Self::in_secret(observed, hash_of_endpoint(endpoint))?;
-        found.credentials.key().is_some().then_some(found)
     }
 
     /// The credentials that the original Secret has now.
@@ -119,20 +108,6 @@ pub(super) async fn read(
     };
     let current = InstanceCredentials::in_secret(observed, hash.clone());
     choose(kept, current, shown)
-}
-
-/// Finds the key that was kept for the existing VM with this endpoint.
-pub(super) async fn read_key_of_vm(
-    ctx: &Context,
-    proxy: &Proxy,
-    endpoint: &Endpoint,
-) -> Result<Option<ProxySecret>, kube::Error> {
-    let kept = read_kept(ctx, proxy, &hash_of_endpoint(endpoint)).await?;
-    Ok(kept.map(|kept| kept.credentials))
-}
-
-fn hash_of_endpoint(endpoint: &Endpoint) -> String {
-    spec_hash::versioned("v1", &endpoint.to_string())
 }
 
 /// Finds the credentials of the instance whose create request has this hash, in memory or else in their copy.

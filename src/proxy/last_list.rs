@@ -3,8 +3,8 @@
 //!
 //! The health engine sends that list when it loses a machine that it knows. So after a restart,
 //! the engine first gets the machine that the status shows, before a pass acts on an edit or a
-//! deletion that it has missed. The key comes from the operator's copy, because its Secret may have
-//! changed or gone too. A finalizer keeps a deleted Proxy until the engine has finished.
+//! deletion that it has missed. The key comes from the operator's [copy](super::vm_keys), because its
+//! Secret may have changed or gone too. A finalizer keeps a deleted Proxy until the engine has finished.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use super::context::Context;
 use super::failure::Error;
 use super::observed::Observed;
 use super::secret_reader::SecretReader;
-use super::{instance_credentials, object, own_metadata, probes, secrets};
+use super::{object, own_metadata, probes, secrets, vm_keys};
 use crate::health::{ATTEMPTS_OF_LAST_LIST, LastList};
 use crate::instance_facts;
 
@@ -68,14 +68,36 @@ pub(super) async fn guard_existing_vm(
     let needs_finalizer =
         !is_deleting && !proxy.is_managed() && proxy.spec.login_kind() == LoginKind::PerLease;
     if needs_finalizer == has_finalizer {
+        if has_finalizer {
+            copy_accepted_key(ctx, proxy).await;
+        }
         return Ok(None);
     }
     if needs_finalizer {
         finalizers.push(names::FINALIZER_LOGINS.into());
+    } else if let Err(error) = ctx.vm_keys.remove(&proxy.uid().unwrap_or_default()).await
+        && !matches!(error.class(), ErrorClass::Forbidden | ErrorClass::NotFound)
+    {
+        return Err(Error::Write(error));
     }
     let metadata = json!({"finalizers": finalizers});
     own_metadata::write(ctx, proxy, proxy.resource_version(), metadata).await?;
     Ok(Some(POLL_INTERVAL))
+}
+
+/// Copies the last key that the machine has accepted, so a wrong key in the Proxy's Secret never replaces the right one.
+/// After a failure the proxy goes on, and its next pass tries again.
+async fn copy_accepted_key(ctx: &Context, proxy: &Proxy) {
+    let uid = proxy.uid().unwrap_or_default();
+    if let Some((endpoint, key)) = ctx.health.accepted_key(&uid)
+        && let Err(error) = ctx.vm_keys.keep(&uid, &endpoint, &key).await
+    {
+        tracing::warn!(
+            secret = vm_keys::NAME,
+            error = runtime_kit::chain(&error).to_string(),
+            "cannot copy the key of an existing VM, so its logins would not end if its Secret is deleted while the operator is down"
+        );
+    }
 }
 
 /// Runs before the finalizer of a managed Proxy is removed. If it returns a time, the instance stays
@@ -104,35 +126,49 @@ async fn resume_lists(ctx: &Context, proxy: &Proxy) -> Result<(), MissingKey> {
         .health
         .verdict(&proxy.uid().unwrap_or_default())
         .is_some();
-    if !is_known && let Some(status) = &proxy.status {
-        let key = read_key(ctx, proxy).await?;
-        probes::monitor(ctx, proxy, status, Some(&key));
+    if is_known {
+        return Ok(());
     }
-    Ok(())
+    let status = proxy.status.as_ref().ok_or(MissingKey::Lost)?;
+    let keys = [read_copy(ctx, proxy).await, read_original(ctx, proxy).await];
+    // The machine may have either key. The engine signs with the last one, and falls back on the first.
+    for key in keys.iter().flatten() {
+        probes::monitor(ctx, proxy, status, Some(key));
+    }
+    match keys {
+        [Ok(_), _] | [_, Ok(_)] => Ok(()),
+        [Err(MissingKey::Lost), Err(MissingKey::Lost)] => Err(MissingKey::Lost),
+        [Err(_), Err(_)] => Err(MissingKey::Unreadable),
+    }
 }
 
-/// Reads the key of the machine in the status from its copy, or else from the Secret of the spec.
-async fn read_key(ctx: &Context, proxy: &Proxy) -> Result<ProxySecret, MissingKey> {
+/// Reads the key of the machine in the status from its copy.
+async fn read_copy(ctx: &Context, proxy: &Proxy) -> Result<ProxySecret, MissingKey> {
     let endpoint = proxy.endpoint().ok_or(MissingKey::Lost)?;
-    let without_copy = match instance_credentials::read_key_of_vm(ctx, proxy, endpoint).await {
-        Ok(Some(key)) => return Ok(key),
-        Err(error) if error.class() != ErrorClass::Forbidden => MissingKey::Unreadable,
-        Ok(None) | Err(_) => MissingKey::Lost,
-    };
+    let uid = proxy.uid().unwrap_or_default();
+    match ctx.vm_keys.get(&uid, endpoint).await {
+        Ok(Some(key)) => Ok(ProxySecret::Key(key)),
+        Err(error) if error.class() != ErrorClass::Forbidden => Err(MissingKey::Unreadable),
+        Ok(None) | Err(_) => Err(MissingKey::Lost),
+    }
+}
+
+/// Reads the key of the machine in the status from the Secret of the spec.
+async fn read_original(ctx: &Context, proxy: &Proxy) -> Result<ProxySecret, MissingKey> {
     // The Secret's allowed hosts are checked only for the endpoint of the spec.
-    if proxy.spec.endpoint.as_ref() != Some(endpoint) {
-        return Err(without_copy);
+    if proxy.spec.endpoint.as_ref() != proxy.endpoint() {
+        return Err(MissingKey::Lost);
     }
     let mut reader = SecretReader::new(ctx, proxy);
     match secrets::read_auth(&mut reader, proxy, ctx.clock.now()).await {
         Ok(auth) => {
             let key = auth.credentials().filter(|it| it.key().is_some());
-            key.cloned().ok_or(without_copy)
+            key.cloned().ok_or(MissingKey::Lost)
         },
         Err(failure) if failure.reason == conditions::REASON_SECRET_UNREADABLE => {
             Err(MissingKey::Unreadable)
         },
-        Err(_) => Err(without_copy),
+        Err(_) => Err(MissingKey::Lost),
     }
 }
 

@@ -44,6 +44,7 @@ mod probes;
 mod secret_permission;
 mod secret_reader;
 mod secrets;
+mod vm_keys;
 
 #[cfg(test)]
 mod calls_tests;

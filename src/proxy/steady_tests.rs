@@ -301,6 +301,7 @@ pub(super) fn start_on(
         clock,
         Settings {
             cluster_id: "cluster".into(),
+            namespace: "proxy-operator".into(),
             name_prefix: "proxy-".into(),
             dry_run: false,
             polls: PollIntervals {

@@ -116,7 +116,7 @@ impl Operator {
             leases.clone(),
             events.clone(),
             Arc::clone(&clock),
-            app::settings(&args, CLUSTER_ID.into()),
+            app::settings(&args, CLUSTER_ID.into(), NAMESPACE),
         );
         let pool_context = pool::Context::new(
             client,

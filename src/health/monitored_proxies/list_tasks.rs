@@ -8,6 +8,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use crawl_api::endpoint::Endpoint;
+use crawl_api::logins::SigningKey;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::MonitoredProxies;
@@ -22,6 +25,8 @@ pub(in crate::health) struct ListSignals {
     /// Set before `ended`, if the cause is the deletion of the Proxy.
     pub(in crate::health) is_proxy_deleted: AtomicBool,
     pub(in crate::health) last_list: OnceLock<LastList>,
+    /// The last key that the machine has accepted, once that has been announced to the controller.
+    accepted_key: Mutex<Option<SigningKey>>,
 }
 
 /// Ends a list task when it is dropped.
@@ -66,6 +71,31 @@ impl MonitoredProxies {
                 .cloned()
                 .unwrap_or(LastList::Sending),
         )
+    }
+
+    /// See [`crate::health::Engine::accepted_key`].
+    pub(in crate::health) fn accepted_key(&self, uid: &str) -> Option<(Endpoint, SigningKey)> {
+        let entries = self.entries.lock();
+        let entry = entries.get(uid)?;
+        let ListTask(signals) = entry.list_task.as_ref()?;
+        let key = signals.accepted_key.lock().clone()?;
+        Some((entry.proxy.endpoint.clone(), key))
+    }
+
+    /// Tells the controller if a machine has accepted a new key. If the channel is full, a later call does it.
+    pub(in crate::health) fn announce_key(
+        &self,
+        proxy: &MonitoredProxy,
+        signals: &ListSignals,
+        key: &SigningKey,
+    ) {
+        let mut announced = signals.accepted_key.lock();
+        if announced.as_ref() != Some(key)
+            && let Ok(permit) = self.changes.try_reserve()
+        {
+            *announced = Some(key.clone());
+            permit.send(proxy.proxy.clone());
+        }
     }
 
     /// The present settings of a proxy, unless it was removed or has another endpoint.

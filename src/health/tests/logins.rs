@@ -235,6 +235,25 @@ async fn a_leader_whose_clock_is_behind_ends_the_logins_of_a_proxy_that_was_dele
 }
 
 #[tokio::test]
+async fn logins_end_although_the_secret_has_got_a_wrong_key() {
+    let harness = Harness::new().await;
+    let machine = harness.machine_with_key().await;
+    harness.set_bindings("p", 3, &[2, 3]);
+    let mut monitored = with_logins(proxy("p", machine.clone()));
+    harness.engine.upsert(monitored.clone());
+    harness.wait_for_status(&machine, "p", 1, 407).await;
+
+    monitored.logins.as_mut().unwrap().key = SigningKey::new(&"x".repeat(32)).unwrap();
+    harness.engine.upsert(monitored);
+    harness.set_bindings("p", 3, &[3]);
+    harness.wait_for_status(&machine, "p", 2, 407).await;
+    let accepted = harness.engine.accepted_key("p");
+    assert_eq!(accepted, Some((machine.clone(), key())));
+    assert_eq!(harness.end_logins("p").await, LastList::Confirmed);
+    assert_eq!(harness.status(&machine, "p", 3).await, 407);
+}
+
+#[tokio::test]
 async fn the_last_list_is_given_up_after_fifteen_attempts() {
     let harness = Harness::new().await;
     let attempts = Arc::new(parking_lot::Mutex::new(0));
