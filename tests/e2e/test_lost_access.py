@@ -23,6 +23,8 @@ pytestmark = pytest.mark.group("slow")
 #: The lifetime of a lease in seconds. With it, a client tries to renew during the grace period, and has time left to
 #: try again after that has been refused.
 TTL = 50
+#: A lifetime that outlasts the grace period by far, so that the server ends the lease before the client gives it up.
+LONG_TTL = 600
 #: A part of the server's message to a team without access.
 DENIAL = "is not open to namespace"
 #: A program that fetches a URL for ever. With a pool it takes its own leases, otherwise it uses the proxy variables.
@@ -44,13 +46,13 @@ with session:
 """
 
 
-def command_of(client, site):
+def command_of(client, site, ttl):
     """Returns the command that crawls the site with the Python client, or under `kubectl px lease hold`."""
     pool = f"{namespace()}/six"
     crawler = [sys.executable, "-c", CRAWLER, site.http]
     if client == "python":
         return [*crawler, pool]
-    hold = ["kubectl", "px", "lease", "hold", "--pool", pool, "--site", site.host, f"--ttl={TTL}s", "--no-proxy="]
+    hold = ["kubectl", "px", "lease", "hold", "--pool", pool, "--site", site.host, f"--ttl={ttl}s", "--no-proxy="]
     if client == "forwarder":
         hold.append("--forward")
     return [*hold, "--", *crawler]
@@ -106,9 +108,19 @@ def test_a_client_outlasts_a_short_denial_and_explains_a_lasting_one(client, sho
     team.grant_access()
     log = tmp_path / "log"
     environment = os.environ | {"KUBECONFIG": team.kubeconfig, "PYTHONPATH": str(REPOSITORY / "clients/python/src")}
-    with log.open("w") as output:
-        options = {"stdout": output, "stderr": output, "env": environment, "start_new_session": True}
-        crawler = subprocess.Popen(command_of(client, shop), **options)
+
+    def start(ttl):
+        with log.open("w") as output:
+            options = {"stdout": output, "stderr": output, "env": environment, "start_new_session": True}
+            return subprocess.Popen(command_of(client, shop, ttl), **options)
+
+    def stop():
+        with suppress(ProcessLookupError):
+            os.killpg(crawler.pid, signal.SIGKILL)
+        crawler.wait()
+        team.kubectl_at_team("delete", "proxyleases", "--all")
+
+    crawler = start(TTL)
     try:
         wait_for("a page", lambda: "page 200" in log.read_text())
         team.revoke_access()
@@ -120,22 +132,22 @@ def test_a_client_outlasts_a_short_denial_and_explains_a_lasting_one(client, sho
         assert suspended, log.read_text()
         assert pages == {"page 200"}, log.read_text()
 
+        if client == "hold":
+            # The other clients learn the reason from their next lease, but this one has only one.
+            stop()
+            crawler = start(LONG_TTL)
+            wait_for("a page", lambda: "page 200" in log.read_text())
         team.revoke_access()
         team.wait_as_the_manual_says()
         assert not team.renewals()
 
         def has_explained():
-            # If the ttl ends before the grace period, the client gives up first, and quotes the last refusal.
-            lines = [line for line in log.read_text().splitlines() if DENIAL in line]
-            return any("suspended" not in line or "could not be renewed in time" in line for line in lines)
+            return any(DENIAL in line and "suspended" not in line for line in log.read_text().splitlines())
 
         wait_for("the reason", has_explained)
         # The pool's owner may also run the script after the client has deleted its lease.
         team.kubectl_at_team("delete", "proxyleases", "--all")
         team.wait_as_the_manual_says()
     finally:
-        with suppress(ProcessLookupError):
-            os.killpg(crawler.pid, signal.SIGKILL)
-        crawler.wait()
-        team.kubectl_at_team("delete", "proxyleases", "--all")
+        stop()
         print(*(line for line in log.read_text().splitlines() if line != "page 200"), sep="\n")
