@@ -289,7 +289,7 @@ mod tests {
 
     /// A file in format 1, without its checksum. Later versions must read it too.
     const FORMAT_1: &[u8] = b"lease-apiserver backup\n\
-        \0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x91\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\x01\x02\
+        \0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x91\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\x01\x02\
         \0\0\0\0\0\0\0\x0b/internal/a\0\0\0\0\0\0\0\x03one\
         \0\0\0\0\0\0\0\x0c/registry/\xc3\xa9\0\0\0\0\0\0\0\0";
 
@@ -297,14 +297,11 @@ mod tests {
         [content, &Sha256::digest(content)].concat()
     }
 
+    /// Writes each value at a revision of its own.
     async fn put(store: &RedbStore, values: &[(Arc<str>, Bytes)]) {
-        for chunk in values.chunks(100) {
-            let ops = chunk
-                .iter()
-                .cloned()
-                .map(|(key, value)| Op::Put(key, value));
-            store.txn(Vec::new(), ops.collect()).await.unwrap();
-        }
+        let values = values.iter().cloned();
+        let puts = values.map(|(key, value)| store.txn(Vec::new(), vec![Op::Put(key, value)]));
+        futures::future::try_join_all(puts).await.unwrap();
     }
 
     async fn decode(file: &[u8]) -> Result<Vec<(Arc<str>, Bytes)>, UnreadableBackup> {
@@ -372,13 +369,15 @@ mod tests {
             let (sender, mut receiver) = tokio::io::duplex(4096);
             let receive = async {
                 let mut file = vec![receiver.read_u8().await.unwrap()];
-                let changes = vec![
+                let changes = [
                     Op::Put("/internal/a".into(), "new".into()),
                     Op::Put(lease(1050), "new".into()),
                     Op::Delete(lease(1051)),
                     Op::Put(lease(2000), "new".into()),
                 ];
-                store.txn(Vec::new(), changes).await.unwrap();
+                for change in changes {
+                    store.txn(Vec::new(), vec![change]).await.unwrap();
+                }
                 if loses_history {
                     store.compact(store.revision()).await.unwrap();
                 }
