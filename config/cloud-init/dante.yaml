@@ -2,6 +2,8 @@
 # A SOCKS5 proxy with dante, for a Proxy with `scheme: socks5`. Clients must send the user name and
 # password, and cannot reach private networks. Every password works. The user name becomes a system user
 # that cannot log in. Use Ubuntu 24.04 or Debian 12: Debian 13 has no package dante-server.
+# With this, cloud-init installs the packages even if one index of apt cannot be fetched.
+package_update: true
 packages: [dante-server, openssl]
 write_files:
 - path: /usr/local/sbin/proxy-setup

@@ -3,6 +3,8 @@
 # them leases get. The image must contain /usr/local/bin/gost, because distributions have no package.
 # Clients must send the user name and password. Every user name and password works. A firewall keeps
 # clients away from private networks, the metadata server of the cloud and port 25.
+# With this, cloud-init installs the packages even if one index of apt cannot be fetched.
+package_update: true
 packages: [nftables]
 write_files:
 - path: /usr/local/sbin/proxy-setup

@@ -2,6 +2,8 @@
 # An HTTP proxy with squid (Debian, Ubuntu) for clients that cannot send credentials, such as browsers.
 # It serves only the networks in auth.allowedCIDRs. They must include the operator's address, because the
 # operator probes the proxy. Clients cannot reach private networks or the metadata server of the cloud.
+# With this, cloud-init installs the packages even if one index of apt cannot be fetched.
+package_update: true
 packages: [squid]
 write_files:
 - path: /usr/local/sbin/proxy-setup

@@ -2,6 +2,8 @@
 # An HTTP proxy with squid (Debian, Ubuntu) for `auth.perLease: true`. Each lease has its own login, which ends
 # with it. Clients cannot reach private networks, the metadata server of the cloud or port 25.
 # `make manifests` generates this file. It has lease-logins.py, compressed and without comments for EC2's 16 KiB.
+# With this, cloud-init installs the packages even if one index of apt cannot be fetched.
+package_update: true
 packages: [squid, iproute2]
 write_files:
 - path: /etc/lease-logins/key

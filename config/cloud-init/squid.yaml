@@ -2,6 +2,8 @@
 # An HTTP proxy with squid (Debian, Ubuntu). Clients must send the user name and password, and cannot
 # reach private networks or the metadata server of the cloud. Every password works. The user name may have
 # letters, digits and "._-".
+# With this, cloud-init installs the packages even if one index of apt cannot be fetched.
+package_update: true
 packages: [squid, openssl]
 write_files:
 - path: /usr/local/sbin/proxy-setup

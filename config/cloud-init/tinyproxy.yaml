@@ -2,6 +2,8 @@
 # An HTTP proxy with tinyproxy (Debian, Ubuntu), for instances with little memory. Clients must send the
 # user name and password, which may have letters, digits and "._-". A firewall keeps them away from private
 # networks, the metadata server of the cloud and port 25.
+# With this, cloud-init installs the packages even if one index of apt cannot be fetched.
+package_update: true
 packages: [tinyproxy, nftables]
 write_files:
 - path: /usr/local/sbin/proxy-setup
