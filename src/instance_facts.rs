@@ -1,7 +1,7 @@
 //! What a Proxy object says about its instance. Its controller and the brakes both ask this.
 
-use crawl_api::names;
 use crawl_api::proxy::{Proxy, TerminationCause};
+use crawl_api::{conditions, names};
 use jiff::Timestamp;
 use kube::ResourceExt;
 
@@ -36,4 +36,22 @@ pub(crate) fn may_have_served(proxy: &Proxy) -> bool {
 
 pub(crate) fn has_had_instance(proxy: &Proxy) -> bool {
     proxy.has_instance() || proxy.boot().is_some() || termination_cause(proxy).is_some()
+}
+
+/// Whether the Proxy has an instance that has served, and has not begun to remove it.
+pub(crate) fn keeps_served_machine(proxy: &Proxy) -> bool {
+    proxy.has_instance() && may_have_served(proxy) && termination_cause(proxy).is_none()
+}
+
+/// Whether the status shows that the instance is stopped, and may be started again.
+pub(crate) fn is_stopped(proxy: &Proxy) -> bool {
+    let provisioned = proxy.condition(conditions::PROVISIONED);
+    provisioned.is_some_and(|it| it.reason == conditions::REASON_STOPPED)
+}
+
+/// Whether an instance that the Proxy keeps has been stopped, and does not run again yet.
+pub(crate) fn is_down(proxy: &Proxy) -> bool {
+    let is_restarting =
+        keeps_served_machine(proxy) && proxy.boot().is_some() && proxy.endpoint().is_none();
+    is_stopped(proxy) || is_restarting
 }

@@ -131,10 +131,14 @@ pub const REASON_PROVISIONING: &str = "Provisioning";
 pub const REASON_PROVISIONING_TIMED_OUT: &str = "ProvisioningTimedOut";
 /// The spec has changed, and the instance is being replaced.
 pub const REASON_REPLACING: &str = "Replacing";
-/// The instance was unhealthy for longer than unhealthyTimeoutSeconds and is being replaced.
+/// The instance was unhealthy or stopped for longer than unhealthyTimeoutSeconds and is being replaced.
 pub const REASON_UNHEALTHY_TIMED_OUT: &str = "UnhealthyTimedOut";
 /// The provider stopped or reclaimed the instance.
 pub const REASON_PREEMPTED: &str = "Preempted";
+/// The instance is stopped, and the operator waits for it to be started again.
+pub const REASON_STOPPED: &str = "Stopped";
+/// The provider does not find the instance, but its proxy still answers, and so stays in use.
+pub const REASON_INSTANCE_NOT_FOUND: &str = "InstanceNotFound";
 /// Somebody other than the operator deleted the instance.
 pub const REASON_INSTANCE_LOST: &str = "InstanceLost";
 /// The instance is being deleted with its Proxy.
@@ -237,6 +241,8 @@ pub const REASON_FREQUENT_TRANSITIONS: &str = "FrequentTransitions";
 
 /// The probe also fails without the proxy: the target or the operator's network is down.
 pub const REASON_DIRECT_PROBE_FAILED: &str = "DirectProbeFailed";
+/// The proxy answers, and no probe without the proxy has passed the check that it fails.
+pub const REASON_CHECK_UNCONFIRMED: &str = "CheckUnconfirmed";
 /// Most proxies that use the same Secret fail, probably because of the vendor or the account.
 pub const REASON_VENDOR_FAILING: &str = "VendorFailing";
 
@@ -266,6 +272,8 @@ pub const REASON_DRAIN_ENDED: &str = "DrainEnded";
 pub const REASON_DISRUPTION_BUDGET: &str = "DisruptionBudget";
 /// Many proxies fail at once. None is replaced, because the cause is probably not in their instances.
 pub const REASON_REMEDIATION_PAUSED: &str = "RemediationPaused";
+/// The instance does not work, and is not replaced while `spec.drain` is set.
+pub const REASON_DRAINED: &str = "Drained";
 /// Earlier replacements did not help. The next one waits longer.
 pub const REASON_REMEDIATION_BACKOFF: &str = "RemediationBackoff";
 /// cloud-init failed on this instance and on the one before. It is not replaced until the spec changes, or
