@@ -93,6 +93,12 @@ def test_the_smoke_test_passes(cloud: str, tmp_path: Path) -> None:
     assert "The instance existed for" in done.stdout
 
 
+def test_another_image_gets_the_template_too(tmp_path: Path) -> None:
+    done = smoke_test("gcp", tmp_path, SMOKE_IMAGE="projects/ubuntu-os-cloud/global/images/family/ubuntu-2204-lts")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "CONNECT: 407" in done.stdout
+
+
 def test_the_last_error_is_the_remedy_for_an_account(tmp_path: Path) -> None:
     done = smoke_test("digitalocean", tmp_path, SSH_KEY="1")
     assert done.returncode == 1

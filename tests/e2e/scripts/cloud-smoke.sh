@@ -143,19 +143,19 @@ if account_error=$(check_result | grep -Eo 'the account cannot be used.*|[a-z0-9
 fi
 
 step "Create the instance"
-run kubectl create secret generic squid --from-file=cloud-init=config/cloud-init/squid-per-lease.yaml
-run kubectl label secret squid crawl.example.com/cloud-init=true
+spec='{provider: smoke}'
+# Only the default image gets the built-in template, so another image gets the same one from a Secret.
+if [ -n "$image" ]; then
+    run kubectl create secret generic squid --from-file=cloud-init=config/cloud-init/squid-per-lease.yaml
+    run kubectl label secret squid crawl.example.com/cloud-init=true
+    spec="{provider: smoke, placement: {$image}, auth: {generate: true, perLease: true}, cloudInit: {secretRef: {name: squid}}}"
+fi
 date +%s >"$created"
 kubectl apply -f - <<END
 apiVersion: crawl.example.com/v1alpha1
 kind: Proxy
 metadata: {name: smoke}
-spec:
-  provider: smoke
-  placement: {$image}
-  auth: {generate: true, perLease: true}
-  cloudInit:
-    secretRef: {name: squid, key: cloud-init}
+spec: $spec
 END
 
 step "Wait until probes succeed. It starts and installs squid first"

@@ -1,5 +1,5 @@
 # Starts what a QEMU guest of `make test-node` needs on its host: a network, a control plane, DNS and a web site.
-# chart.sh and template.sh set `dir` and source this file. The host is 198.18.0.1, and the guest is 198.18.0.2.
+# The script of each part sets `dir` and sources this file. The host is 198.18.0.1, and the guest is 198.18.0.2.
 # shellcheck shell=bash
 
 . hack/lib/local-system.sh

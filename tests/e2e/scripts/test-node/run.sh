@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Tests what we ship in QEMU guests: run.sh [PART ...]. A part is `chart` or a cloud-init template. See CONTRIBUTING.md.
+# Tests what we ship in QEMU guests: run.sh [PART ...]. A part is `chart`, `built-in` or a cloud-init template. See CONTRIBUTING.md.
 set -euo pipefail
 cd "$(dirname "$0")/../../../.."
 . hack/release/shipped.sh
 . hack/setup/tools.sh
 
-parts=(chart squid squid-per-lease squid-per-lease-debian13 squid-allowlist tinyproxy dante dante-ipv6)
+parts=(chart built-in built-in-debian13 squid squid-per-lease squid-per-lease-debian13 squid-allowlist tinyproxy dante dante-ipv6)
 # No distribution has a package of gost.
 ! command -v gost >/dev/null || parts+=(gost)
 [ "$#" -gt 0 ] || set -- "${parts[@]}"
@@ -21,6 +21,7 @@ use_devcluster_tools etcd kube-apiserver kube-controller-manager kubectl helm
 use_conda_tools kubernetes-node=1.34.3 kubernetes-server=1.34.3 coredns=1.8.4
 guest_version=$(cat tests/e2e/scripts/test-node/build-guest.sh "$(command -v kubelet)" | sha256sum | cut -c1-12)
 make image IMAGE="proxy-operator:$version"
+cargo build --locked --quiet --bin fake-gce
 
 # The network namespace has no route out, and all processes end with the PID namespace.
 trap 'exit 130' INT
@@ -32,6 +33,7 @@ for part; do
     [ -d "$GUEST" ] || hack/lib/step.sh "Build the guest $debian" tests/e2e/scripts/test-node/build-guest.sh "$GUEST" "$debian"
     script=tests/e2e/scripts/test-node/template.sh
     [ "$part" != chart ] || script=tests/e2e/scripts/test-node/chart.sh
+    [[ $part != built-in* ]] || script=tests/e2e/scripts/test-node/built-in.sh
     hack/lib/step.sh "$part" timeout --foreground --signal=KILL 45m unshare --net --pid --kill-child --mount-proc "$script" "$part" ||
         failed+=("$part")
 done

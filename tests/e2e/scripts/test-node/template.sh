@@ -5,6 +5,7 @@ set -euo pipefail
 variant=${1%-debian13}
 readonly template=${variant%-ipv6} dir=target/test-node/$1
 . tests/e2e/scripts/test-node/host.sh
+. tests/e2e/scripts/test-node/machine.sh
 . tests/e2e/scripts/test-node/load.sh
 
 # The key and the password have characters that a shell or YAML would misread, to show that they arrive unchanged.
@@ -20,38 +21,32 @@ case $template in
     gost) unit=gost tunnels=2000 ;;
 esac
 tunnels=${TUNNELS:-$tunnels}
-address=198.18.0.2 host=198.18.0.2 site=198.18.0.1 prefix=24 private=(private.example.com 10.0.0.1 '[::ffff:10.0.0.1]')
+address=198.18.0.2 host=198.18.0.2 site=198.18.0.1 private=(private.example.com 10.0.0.1 '[::ffff:10.0.0.1]')
 if [[ $1 = *-ipv6 ]]; then
-    address=2001:db8::2 host='[2001:db8::2]' site='[2001:db8::1]' prefix=64 private=(private.example.com '[fd00::1]')
+    address=2001:db8::2 host='[2001:db8::2]' site='[2001:db8::1]' private=(private.example.com '[fd00::1]')
 fi
 
 step "The operator of the image renders $template.yaml"
-kubectl create -f config/crd
-kubectl wait --for=condition=Established crds --all
-kubectl create secret generic template --from-file=cloud-init="config/cloud-init/$template.yaml"
-kubectl label secret template crawl.example.com/cloud-init=true
+# shellcheck disable=SC2119
+start_operator_and_cloud
+# The operator has the templates of squid, and chooses one by `auth`.
+cloud_init=null
+if [[ $template != squid* ]]; then
+    kubectl create secret generic template --from-file=cloud-init="config/cloud-init/$template.yaml"
+    kubectl label secret template crawl.example.com/cloud-init=true
+    cloud_init='{secretRef: {name: template}}'
+fi
 if [ "$template" = squid-per-lease ]; then
     kubectl create secret generic login --from-literal=leaseKey="$lease_key"
 else
     kubectl create secret generic login --from-literal=username=$user --from-literal=password="$password"
 fi
 kubectl annotate secret login 'crawl.example.com/allowed-hosts=*'
-kubectl create -f - <<END
-apiVersion: crawl.example.com/v1alpha1
-kind: Proxy
-metadata: {name: guest}
-spec: {provider: local, port: 8128, auth: $auth, cloudInit: {secretRef: {name: template}}}
-END
+buy_machine "{provider: gcp, port: 8128, auth: $auth, cloudInit: $cloud_init}"
 uid=$(kubectl get proxy guest -o 'jsonpath={.metadata.uid}')
-PATH=target/image/root/usr/local/bin:$PATH
-start mock-cloud mock-cloud serve --listen 127.0.0.1:7070 --state "$dir/cloud"
-start proxy-operator proxy-operator --providers-config config/providers/mock.yaml --leader-elect-namespace default
-mkdir "$dir/seed"
-read_user_data() { jq -enj 'first(inputs | .. | .cloudInit? // empty)' "$dir"/cloud/*.json >"$dir/seed/user-data"; }
-wait_until 120 "the creation of the instance" read_user_data
 # The template is rendered, so stop the servers: the guest needs the processor.
 disown -a
-for name in proxy-operator mock-cloud kube-apiserver etcd; do
+for name in proxy-operator fake-gce kube-apiserver etcd; do
     kill -KILL "$(<"$dir/pids/$name")"
     rm "$dir/pids/$name"
 done
@@ -96,29 +91,10 @@ if [ "$template" = squid-per-lease ]; then
     . tests/e2e/scripts/test-node/logins.sh
 fi
 
-# has_booted TIMES: whether cloud-init has finished at least this often.
-has_booted() { [ "$(grep -aoE 'Cloud-init v.* finished at .* seconds' "$dir/logs/guest.log" | sort -u | wc -l)" -ge "$1" ]; }
-
 step "First boot"
-echo '{instance-id: guest, local-hostname: guest}' >"$dir/seed/meta-data"
-ip_version=$((prefix == 24 ? 4 : 6))
-# The guest's address ends with 2, and the host's with 1.
-gateway=${address%2}1
-cat >"$dir/seed/network-config" <<END
-version: 2
-ethernets: {eth0: {addresses: ["$address/$prefix"], accept-ra: false, gateway$ip_version: "$gateway"}}
-END
-# A cloud adds its own data to ours. Here that is the shell for `in_guest`, and the program that the template expects in the image.
+# The template of gost expects its program in the image.
 [ "$template" != gost ] || cp "$(command -v gost)" "$dir/seed"
-cat >"$dir/seed/vendor-data" <<END
-#cloud-config
-bootcmd:
-- systemd-run --no-block systemd-socket-activate --listen 2222 --accept --inetd /bin/sh
-- mount -o ro /dev/vdb /mnt && find /mnt -name gost -exec install {} /usr/local/bin ';'
-END
-genisoimage -quiet -volid cidata -joliet -rock -output "$dir/seed.iso" "$dir/seed"
-start_guest "$dir/seed.iso" systemd.journald.forward_to_console -m 512 -monitor tcp:127.0.0.1:4444,server,nowait
-wait_until 1200 "the end of cloud-init" has_booted 1
+boot_machine "$address" "mount -o ro /dev/vdb /mnt && find /mnt -name gost -exec install {} /usr/local/bin ';'"
 expect "cloud-init has no complaint" "" "$(grep -aE 'Invalid cloud-config|Failed to (run|install)' "$dir/logs/guest.log")"
 expect "squid did not have to stop" "" "$(grep -a 'Stopping squid' "$dir/logs/guest.log")"
 wait_for_proxy
