@@ -173,12 +173,11 @@ spec:
   # Each worker gets an exit of its own. If your site has a ceiling, or limits all addresses together, set this to 4, which saves
   # three of four machines. On a site that limits each address, workers that share an exit get fewer pages.
   maxLeasesPerTarget: 1
-  # At a cloud that bills whole hours, an idle machine stays for the next crawl while it is paid for.
-  usePaidTime: true
   template:
     spec:
       provider: local
       maxLeases: 4
+      # At a real cloud, you can leave this out.
       auth: {generate: true, perLease: true}
 ---
 apiVersion: autoscale.example.com/v1alpha1

@@ -11,7 +11,7 @@ providers:
     # Default: application default credentials, such as workload identity.
     credentialsFile: /etc/proxy-operator-credentials/key.json
     machineType: e2-micro
-    # It must have cloud-init. Google's Debian images do not.
+    # Only this default gets the built-in proxy server. With another image, see docs/providers/gcp.md.
     image: projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64
     # Without a type, Compute Engine chooses one that fits the machine type.
     disk: {sizeGigabytes: 10}

@@ -15,10 +15,3 @@ spec:
     allowedCIDRs:
     - 198.51.100.0/24
     - 203.0.113.10/32
-  # Create the Secret with:
-  #   kubectl create secret generic squid-allowlist \
-  #     --from-file=cloud-init=config/cloud-init/squid-allowlist.yaml
-  #   kubectl label secret squid-allowlist crawl.example.com/cloud-init=true
-  cloudInit:
-    secretRef:
-      name: squid-allowlist

@@ -7,7 +7,7 @@ metadata:
     geo: local
 spec:
   provider: local
-  # Each lease gets a login of its own, which ends with the lease. See docs/fleet/logins.md.
+  # Each lease gets a login of its own, which ends with the lease. At a real cloud, that is the default.
   auth:
     generate: true
     perLease: true

@@ -15,9 +15,7 @@ spec:
   port: 1080
   auth:
     generate: true
-  # Create the Secret with:
-  #   kubectl create secret generic dante --from-file=cloud-init=config/cloud-init/dante.yaml
-  #   kubectl label secret dante crawl.example.com/cloud-init=true
+  # A Secret with config/cloud-init/dante.yaml. "Use another proxy server" in docs/fleet/credentials.md creates it.
   cloudInit:
     secretRef:
       name: dante

@@ -20,8 +20,6 @@ spec:
     minReadySeconds: 60
   # Replace each proxy after a week.
   maxAgeSeconds: 604800
-  # At a cloud that bills whole hours, a member that is no longer needed stays while it is paid for.
-  usePaidTime: true
   limits:
     replicas: 6
   template:
@@ -31,7 +29,7 @@ spec:
     spec:
       provider: local
       maxLeases: 2
-      # Each lease gets a login of its own, which ends with the lease. See docs/fleet/logins.md.
+      # Each lease gets a login of its own, which ends with the lease. At a real cloud, that is the default.
       auth:
         generate: true
         perLease: true

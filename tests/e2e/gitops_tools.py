@@ -1,9 +1,8 @@
-"""Applies manifests in the ways of kubectl, Helm, Flux and Argo CD.
+"""Applies manifests in the ways of kubectl, Helm and Flux.
 
-kubectl and Helm are the real programs. For Flux and Argo CD, kubectl sends the requests that their controllers send.
+kubectl and Helm are the real programs. For Flux, kubectl sends the requests that its controller sends.
 """
 
-import copy
 import json
 import shlex
 from abc import ABC, abstractmethod
@@ -12,7 +11,7 @@ from typing import Any
 from administration import Administrator
 
 Manifest = dict[str, Any]
-#: The file with the manifests. The manual has the same name for it.
+#: The file with the manifests.
 FILE = "pool.yaml"
 
 
@@ -96,27 +95,3 @@ class Flux(Tool):
             f"kubectl patch {live['kind']} {metadata['name']} --field-manager={self.MANAGER} "
             f"--type=merge -p {shlex.quote(patch)}"
         )
-
-
-class ArgoCD(Tool):
-    """Follows `normalizeTargetResources` and `ApplyResource` of Argo CD 3.5, which calls the code of kubectl."""
-
-    def __init__(self, administrator: Administrator, flags: str = "") -> None:
-        super().__init__(administrator, flags)
-        #: The `spec` of the Application.
-        self.application: dict[str, Any] = {}
-
-    def sync(self, manifests: list[Manifest]) -> None:
-        if "RespectIgnoreDifferences=true" in self.application.get("syncPolicy", {}).get("syncOptions", []):
-            manifests = [self._with_live_values(manifest) for manifest in manifests]
-        self._apply(manifests, f"--field-manager=argocd-controller {self.flags}")
-
-    def _with_live_values(self, manifest: Manifest) -> Manifest:
-        identity = (manifest["apiVersion"].split("/")[0], manifest["kind"], manifest["metadata"]["name"])
-        target = copy.deepcopy(manifest)
-        for rule in self.application["ignoreDifferences"]:
-            if (rule["group"], rule["kind"], rule["name"]) == identity and (live := self._live(manifest)):
-                for pointer in rule["jsonPointers"]:
-                    _, section, field = pointer.split("/")
-                    target[section][field] = live[section][field]
-        return target

@@ -1,7 +1,7 @@
-"""Hands a running pool to an AutoScaler and takes it back, with the steps that docs/fleet/gitops.md gives each tool."""
+"""Hands a running pool to an AutoScaler and takes it back, with each tool, as docs/fleet/gitops.md describes."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -10,7 +10,7 @@ import pytest
 import yaml
 from administration import NamespaceOwner, block
 from crawling.system import POOL_LABEL, administer, namespace, wait_for
-from gitops_tools import ArgoCD, Flux, Helm, Kubectl, Manifest, Tool
+from gitops_tools import Flux, Helm, Kubectl, Manifest, Tool
 
 pytestmark = [pytest.mark.group("install"), pytest.mark.needs("pinned-clients")]
 
@@ -56,59 +56,26 @@ def machines(count: int) -> set[str]:
     return wait_for(f"{count} ready members", all_ready)
 
 
-# Each of these functions makes a tool let go of `replicas`, and returns what the manifest has in that field afterwards.
-
-
-def forget_last_applied(tool: Tool) -> None:
-    tool.write([pool(None)])
-    tool.administrator.run(from_manual("set-last-applied"))
-
-
-def add_second_owner(tool: Tool) -> None:
-    tool.administrator.run(from_manual("managedFields"))
-
-
-def keep_the_value(tool: Tool) -> int:
-    assert "server-side apply" not in tool.administrator.run(f"helm get metadata {Helm.RELEASE}")
-    return SIZE
-
-
-def add_second_owner_for_helm(tool: Tool) -> None:
-    assert "APPLY_METHOD: server-side apply" in tool.administrator.run(f"helm get metadata {Helm.RELEASE}")
-    add_second_owner(tool)
-
-
-def add_second_owner_to_an_adopted_pool(tool: Tool) -> None:
-    """Somebody has also applied the pool by hand, so Flux has managers to clean up at its next run."""
-    Kubectl(tool.administrator).sync([pool(SIZE)])
-    add_second_owner(tool)
-
-
-def ignore_differences(tool: ArgoCD) -> int:
-    tool.application = yaml.safe_load(from_manual("ignoreDifferences"))["spec"]
-    return SIZE
-
-
 @dataclass(frozen=True)
 class Way:
-    """A tool with its flags, and the manual's steps for it."""
+    """A tool with its flags."""
 
     tool: type[Tool]
-    flags: str
-    let_go: Callable[[Any], int | None]
+    flags: str = ""
     #: What the tool needs to change a field that the AutoScaler has written.
     flags_to_take_back: str = ""
 
 
 FORCE = "--force-conflicts"
 WAYS = {
-    "kubectl": Way(Kubectl, "", forget_last_applied),
-    "kubectl-server-side": Way(Kubectl, "--server-side", add_second_owner, FORCE),
-    "helm-client-side": Way(Helm, "--server-side=false", keep_the_value),
-    "helm-server-side": Way(Helm, "", add_second_owner_for_helm, FORCE),
-    "flux": Way(Flux, "", add_second_owner_to_an_adopted_pool),
-    "argo-cd": Way(ArgoCD, "", ignore_differences),
-    "argo-cd-server-side": Way(ArgoCD, f"--server-side {FORCE}", ignore_differences),
+    "kubectl": Way(Kubectl),
+    "kubectl-server-side": Way(Kubectl, "--server-side", FORCE),
+    "helm-client-side": Way(Helm, "--server-side=false"),
+    "helm-server-side": Way(Helm, "", FORCE),
+    "flux": Way(Flux),
+    # Argo CD calls the code of kubectl.
+    "argo-cd": Way(Kubectl, "--field-manager=argocd-controller"),
+    "argo-cd-server-side": Way(Kubectl, f"--field-manager=argocd-controller --server-side {FORCE}"),
 }
 
 
@@ -125,12 +92,12 @@ def test_a_pool_keeps_its_machines_on_the_way_to_an_autoscaler_and_back(owner: N
     tool = way.tool(owner, way.flags)
     tool.sync([pool(SIZE)])
     first_machines = machines(SIZE)
+
+    tool.sync([pool(None)])
+    assert wait_for("the operator to write replicas", lambda: live_pool()["spec"].get("replicas")) == SIZE
     # Each change of the spec raises the generation, so it would show a fall that the AutoScaler has already undone.
     generation = live_pool()["metadata"]["generation"]
-
-    in_git = way.let_go(tool)
-    tool.sync([pool(in_git)])
-    tool.sync([pool(in_git), autoscaler()])
+    tool.sync([pool(None), autoscaler()])
     owner.run(f"kubectl wait --for=condition=ScalingLimited --timeout=90s autoscaler {NAME}")
     assert live_pool()["metadata"]["generation"] == generation
     assert machines(SIZE) == first_machines
@@ -139,11 +106,11 @@ def test_a_pool_keeps_its_machines_on_the_way_to_an_autoscaler_and_back(owner: N
     grown = SIZE + 1
     scaler = autoscaler()
     scaler["spec"]["minReplicas"] = grown
-    tool.sync([pool(in_git), scaler])
+    tool.sync([pool(None), scaler])
     all_machines = machines(grown)
     assert all_machines > first_machines
     generation = live_pool()["metadata"]["generation"]
-    tool.sync([pool(in_git, max_leases=8), scaler])
+    tool.sync([pool(None, max_leases=8), scaler])
     assert live_pool()["spec"]["template"]["spec"]["maxLeases"] == 8
     assert live_pool()["spec"]["replicas"] == grown
     assert live_pool()["metadata"]["generation"] == generation + 1
@@ -151,16 +118,9 @@ def test_a_pool_keeps_its_machines_on_the_way_to_an_autoscaler_and_back(owner: N
     # On the way back, the manifest gets the present number.
     owner.run(f"kubectl delete autoscaler {NAME}")
     tool.sync([pool(grown, max_leases=8)])
-    if isinstance(tool, ArgoCD):
-        tool.application = {}
-    tool.sync([pool(grown, max_leases=8)])
     assert live_pool()["metadata"]["generation"] == generation + 1
     assert machines(grown) == all_machines
 
     tool.flags += f" {way.flags_to_take_back}"
     tool.sync([pool(grown + 1, max_leases=8)])
     assert live_pool()["spec"]["replicas"] == grown + 1
-
-    # The tool owns the field again, so this shows what the manual warns of: without its steps, the pool falls to one.
-    tool.sync([pool(None, max_leases=8)])
-    assert live_pool()["spec"]["replicas"] == 1

@@ -224,11 +224,18 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
         folder.join("squid-per-lease.yaml"),
     )
     .unwrap();
-    let secret = "kubectl create secret generic squid --from-file=cloud-init=squid-per-lease.yaml
+    let store_template =
+        "kubectl create secret generic squid --from-file=cloud-init=squid-per-lease.yaml \
+        --dry-run=client -o yaml | kubectl apply -f -
         kubectl label secret squid crawl.example.com/cloud-init=true";
-    shell.run(secret).await;
+    shell.run(store_template).await;
 
-    shell.run(&page.take("kubectl apply")).await;
+    // The pool gets a cloud-init of its own, so that the test can change it.
+    let manifest = page.take("kubectl apply");
+    let own_template = "      auth: {generate: true, perLease: true}\n      cloudInit: {secretRef: {name: squid}}\nYAML\n";
+    shell
+        .run(&manifest.replace("\nYAML\n", &format!("\n{own_template}")))
+        .await;
     let even = json!({"eu-west-1a": 4, "fra1": 4, "ams3": 4});
     assert_eq!(count_by_zone(&members(&env).await), even);
     let fewest = record_fewest_serving(env.proxies()).await;
@@ -238,8 +245,8 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     shell
         .run("echo '# A comment.' >>squid-per-lease.yaml")
         .await;
-    let change = page.take("kubectl create secret");
-    let (_, after) = replace_with_a_crash(&env, &mut operator, shell.run(&change), REPLICAS).await;
+    let change = shell.run(store_template);
+    let (_, after) = replace_with_a_crash(&env, &mut operator, change, REPLICAS).await;
     assert_eq!(count_by_zone(&after), even);
 
     // The pool leaves EC2, so its four machines there move to DigitalOcean.
