@@ -108,6 +108,9 @@ pub enum Fault {
         status: u16,
         /// Error code of the API, such as `rateLimitExceeded`.
         reason: String,
+        /// A second error code, which Compute Engine sends in the `details` of some errors.
+        #[serde(default)]
+        detailed_reason: Option<String>,
         message: String,
         /// The header `Retry-After`: seconds or a date.
         #[serde(default)]
@@ -238,6 +241,7 @@ pub(crate) struct OperationError {
 pub(crate) struct InjectedError {
     pub(crate) status: u16,
     pub(crate) reason: String,
+    pub(crate) detailed_reason: Option<String>,
     pub(crate) message: String,
     pub(crate) retry_after: Option<String>,
 }
@@ -258,11 +262,13 @@ where
         Some(Fault::Refuse {
             status,
             reason,
+            detailed_reason,
             message,
             retry_after,
         }) => CallEnd::Respond(refuse(InjectedError {
             status,
             reason,
+            detailed_reason,
             message,
             retry_after,
         })),

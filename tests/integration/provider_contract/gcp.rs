@@ -137,6 +137,7 @@ async fn every_error_of_a_create_has_its_class() {
     for (script, class) in [
         ("quota-at-once", ErrorClass::Quota),
         ("rate-limited", ErrorClass::RateLimited),
+        ("too-many-operations", ErrorClass::RateLimited),
         ("too-many-requests", ErrorClass::RateLimited),
         ("unauthenticated", ErrorClass::Unauthenticated),
         ("forbidden", ErrorClass::Forbidden),

@@ -97,16 +97,18 @@ fn reason(details: &StatusDetails) -> Option<&str> {
     }
 }
 
+/// A response can have two reasons: one in camel case in `errors`, and one in upper case in
+/// `details`. If it has both, the client library keeps only the second.
 fn class_of_response(code: u16, reason: &str) -> ErrorClass {
     match (code, reason) {
         (_, reason) if is_stockout(reason) => ErrorClass::Quota,
-        (403, "rateLimitExceeded" | "userRateLimitExceeded" | "RATE_LIMIT_EXCEEDED") => {
-            ErrorClass::RateLimited
-        },
+        (403, reason) if is_rate_limit(reason) => ErrorClass::RateLimited,
         (403, "quotaExceeded" | "QUOTA_EXCEEDED") => ErrorClass::Quota,
-        (409, "alreadyExists") => ErrorClass::AlreadyExists,
+        (409, "alreadyExists" | "ALREADY_EXISTS" | "RESOURCE_ALREADY_EXISTS") => {
+            ErrorClass::AlreadyExists
+        },
         // The resource is still being created or deleted.
-        (400, "resourceNotReady") => ErrorClass::Transient,
+        (400, "resourceNotReady" | "RESOURCE_NOT_READY") => ErrorClass::Transient,
         (400 | POLICY_STATUS, _) => ErrorClass::Invalid,
         (401, _) => ErrorClass::Unauthenticated,
         (403, _) => ErrorClass::Forbidden,
@@ -114,6 +116,18 @@ fn class_of_response(code: u16, reason: &str) -> ErrorClass {
         (429, _) => ErrorClass::RateLimited,
         (_, _) => ErrorClass::Transient,
     }
+}
+
+/// Whether this code names a limit on requests or on running operations, which waiting lifts.
+fn is_rate_limit(code: &str) -> bool {
+    matches!(
+        code,
+        "rateLimitExceeded"
+            | "userRateLimitExceeded"
+            | "RATE_LIMIT_EXCEEDED"
+            | "CONCURRENT_OPERATIONS_QUOTA_EXCEEDED"
+            | "RESOURCE_OPERATION_RATE_EXCEEDED"
+    )
 }
 
 /// Whether this code says that a zone is out of stock.
@@ -132,7 +146,7 @@ pub(super) fn operation_error(operation: &Operation, zone: &str) -> Option<Error
     let is_policy = code == "CONDITION_NOT_MET" || status == i32::from(POLICY_STATUS);
     let class = match (code, status) {
         (code, _) if is_stockout(code) || code == "QUOTA_EXCEEDED" => ErrorClass::Quota,
-        ("RATE_LIMIT_EXCEEDED", _) | (_, 429) => ErrorClass::RateLimited,
+        (code, status) if is_rate_limit(code) || status == 429 => ErrorClass::RateLimited,
         (_, _) if is_policy => ErrorClass::Invalid,
         // A 404 means that something in the request does not exist, for example the image.
         (_, 400 | 404) => ErrorClass::Invalid,
@@ -188,6 +202,10 @@ mod tests {
             r#"{{"error": {{"code": {code}, "message": "m",
                 "errors": [{{"message": "m", "domain": "global", "reason": "{reason}"}}]}}}}"#
         );
+        response_with_body(code, body)
+    }
+
+    fn response_with_body(code: u16, body: String) -> ApiError {
         let status = Status::try_from(&bytes::Bytes::from(body)).unwrap();
         ApiError::service_with_http_metadata(status, Some(code), Some(HeaderMap::new()))
     }
@@ -220,6 +238,40 @@ mod tests {
         ];
         for (code, word, wanted) in table {
             assert_eq!(class(&response(code, word)), wanted, "{code} {word}");
+        }
+    }
+
+    #[test]
+    fn a_response_with_details_has_the_same_class_as_without() {
+        let table = [
+            (
+                403,
+                "rateLimitExceeded",
+                "CONCURRENT_OPERATIONS_QUOTA_EXCEEDED",
+            ),
+            (403, "rateLimitExceeded", "RESOURCE_OPERATION_RATE_EXCEEDED"),
+            (403, "rateLimitExceeded", "RATE_LIMIT_EXCEEDED"),
+            (403, "quotaExceeded", "QUOTA_EXCEEDED"),
+            (403, "accessNotConfigured", "SERVICE_DISABLED"),
+            (409, "alreadyExists", "ALREADY_EXISTS"),
+            (409, "alreadyExists", "RESOURCE_ALREADY_EXISTS"),
+            (400, "resourceNotReady", "RESOURCE_NOT_READY"),
+        ];
+        for (code, reason, detailed_reason) in table {
+            let body = serde_json::json!({"error": {
+                "code": code,
+                "message": "m",
+                "errors": [{"message": "m", "domain": "usageLimits", "reason": reason}],
+                "details": [{
+                    "@type": "type.googleapis.com/google.rpc.ErrorInfo",
+                    "domain": "compute.googleapis.com",
+                    "reason": detailed_reason,
+                    "metadatas": {"location": "europe-west1"},
+                }],
+            }});
+            let detailed = response_with_body(code, body.to_string());
+            let wanted = class(&response(code, reason));
+            assert_eq!(class(&detailed), wanted, "{detailed_reason}");
         }
     }
 
@@ -324,6 +376,12 @@ mod tests {
                 Some("z-1"),
             ),
             ("RATE_LIMIT_EXCEEDED", 403, ErrorClass::RateLimited, None),
+            (
+                "CONCURRENT_OPERATIONS_QUOTA_EXCEEDED",
+                403,
+                ErrorClass::RateLimited,
+                None,
+            ),
             ("PERMISSIONS_ERROR", 403, ErrorClass::Forbidden, None),
             ("RESOURCE_NOT_FOUND", 404, ErrorClass::Invalid, None),
             ("CONDITION_NOT_MET", 412, ErrorClass::Invalid, None),

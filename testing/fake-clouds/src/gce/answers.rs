@@ -15,6 +15,7 @@ const SERVICE: &str = "https://www.googleapis.com/compute/v1";
 pub(super) struct ApiError {
     pub(super) status: u16,
     pub(super) reason: String,
+    detailed_reason: Option<String>,
     pub(super) message: String,
     pub(super) retry_after: Option<String>,
 }
@@ -24,6 +25,7 @@ impl ApiError {
         Self {
             status,
             reason: reason.into(),
+            detailed_reason: None,
             message,
             retry_after: None,
         }
@@ -46,6 +48,7 @@ impl ApiError {
         let Self {
             status,
             reason,
+            detailed_reason,
             message,
             retry_after: _,
         } = self;
@@ -59,6 +62,18 @@ impl ApiError {
         {
             error.insert("status".into(), json!("UNAUTHENTICATED"));
         }
+        if let Some(reason) = detailed_reason
+            && let Some(error) = error.as_object_mut()
+        {
+            // Compute Engine spells the key `metadatas`, unlike Google's other APIs.
+            let info = json!({
+                "@type": "type.googleapis.com/google.rpc.ErrorInfo",
+                "reason": reason,
+                "domain": "compute.googleapis.com",
+                "metadatas": {"containerType": "PROJECT"},
+            });
+            error.insert("details".into(), json!([info]));
+        }
         json!({"error": error})
     }
 }
@@ -68,12 +83,14 @@ impl From<InjectedError> for ApiError {
         let InjectedError {
             status,
             reason,
+            detailed_reason,
             message,
             retry_after,
         } = refusal;
         Self {
             status,
             reason,
+            detailed_reason,
             message,
             retry_after,
         }

@@ -69,6 +69,7 @@ impl From<InjectedError> for ApiError {
         let InjectedError {
             status,
             reason,
+            detailed_reason: _,
             message,
             retry_after,
         } = refusal;
