@@ -2,12 +2,13 @@
 //! module sends no requests.
 //!
 //! This file has the checks of the proxies themselves: whether they are ready, whether their
-//! settings are valid, and who can use them. [`accounts`], [`pools`] and [`withheld`] have the other
-//! checks. Objects that have the same problem share one finding, for which all use [`grouping`].
+//! settings are valid, and who can use them. [`accounts`], [`pools`], [`templates`] and [`withheld`]
+//! have the other checks. Objects that have the same problem share one finding, see [`grouping`].
 
 mod accounts;
 mod grouping;
 mod pools;
+mod templates;
 mod withheld;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ pub(super) use self::accounts::is_account_reason;
 use self::grouping::{SharedProblem, Symptom, group_by_reason, proxies_with_condition};
 pub(super) use self::pools::check_fallback_budgets;
 use self::pools::check_pools;
+pub(super) use self::templates::check_templates;
 pub(super) use self::withheld::awaited_member;
 use self::withheld::check_withheld;
 use super::deletion::{check_pool_deletion, is_deleting, present_phase};
@@ -43,6 +45,7 @@ pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding
     findings.extend(check_proxies(proxies));
     findings.extend(check_placeholders(proxies));
     findings.extend(check_access(proxies));
+    findings.extend(check_templates(proxies));
     findings.extend(
         deleted
             .iter()

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::admin_api::{self, AdminApi};
 use super::deletion::present_phase;
-use super::fleet::check_access;
+use super::fleet::{check_access, check_templates};
 use super::history::{read_events, render_history};
 use super::installation::how_to_connect;
 use super::next_step::{NextStep, next_proxy_step};
@@ -35,7 +35,7 @@ pub(crate) struct ProxyState {
     live: Option<Result<ProxyView, String>>,
     /// The advice on how to set `--operator-url`, which is shown without it.
     how_to_connect: String,
-    /// What is wrong with its credentials: lease-apiserver cannot use them, or clients need none.
+    /// Whether lease-apiserver cannot use its credentials, clients need none, or its template is old.
     findings: Vec<Finding>,
     next: NextStep,
 }
@@ -72,6 +72,7 @@ pub(crate) async fn read(
         findings.retain(|finding| finding.remedy.is_some());
     }
     findings.extend(check_access(std::slice::from_ref(&proxy)));
+    findings.extend(check_templates(std::slice::from_ref(&proxy)));
     // The operator's step comes first, then the remedy of a finding, and last that of the denial.
     let next = next_proxy_step(&proxy).or_remedy_of_findings(&findings);
     Ok(ProxyState {
