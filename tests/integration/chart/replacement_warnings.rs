@@ -1,10 +1,12 @@
 //! Tests the admission policy that warns of edits that can replace machines.
 
+use crawl_api::endpoint::Scheme;
 use crawl_api::proxy::ProxySpec;
 use devcluster::Cluster;
 use http::header::{CONTENT_TYPE, WARNING};
 use kube::Client;
 use kube::client::Body;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::support::{kubectl, repository, start_cluster, try_kubectl, wait_for};
@@ -80,21 +82,79 @@ async fn kubectl_warns_before_an_edit_costs_machines_and_still_makes_it() {
 
     let without_replicas = pool_file(&cluster, |spec| remove(spec, "replicas"));
     let printed = kubectl(&cluster, &["apply", "--dry-run=server", &without_replicas]);
-    assert!(printed.contains("replicas falls from 5 to 1"), "{printed}");
+    assert!(!printed.contains("Warning"), "{printed}");
 
-    for replicas in [0, 2, 9] {
+    for (replicas, is_lower) in [(0, true), (4, true), (5, false), (9, false)] {
         let scaled = pool_file(&cluster, |spec| spec["replicas"] = json!(replicas));
         let printed = kubectl(&cluster, &["apply", "--dry-run=server", &scaled]);
-        assert!(!printed.contains("Warning"), "{replicas}: {printed}");
+        let warning = format!("replicas falls from 5 to {replicas},");
+        assert_eq!(printed.contains(&warning), is_lower, "{printed}");
     }
     // An AutoScaler uses the same subresource.
     let printed = kubectl(&cluster, &["scale", "proxypool/eu", "--replicas=1"]);
     assert!(!printed.contains("Warning"), "{printed}");
 }
 
+/// A row of `edits.yaml`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Case {
+    /// The spec before the edit. It gets the provider `local` unless it has a mode.
+    #[serde(default)]
+    before: Value,
+    edit: Value,
+    /// A part of the warning, if there has to be one.
+    warns: Option<String>,
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: install"]
-async fn exactly_the_fields_that_need_another_instance_cause_a_warning() {
+async fn a_dry_run_warns_of_the_costly_edits_in_the_table_and_of_no_others() {
+    let cluster = cluster_with_policy().await;
+    let client = cluster.client().await.unwrap();
+    let table = read_yaml("tests/integration/chart/edits.yaml");
+    let rows = |part| Vec::<Case>::deserialize(&table[part]).unwrap();
+    let mut cases = Vec::new();
+    for case in rows("proxies") {
+        let in_template = |spec: &Value| json!({"template": {"spec": spec}});
+        let of_pool = Case {
+            before: in_template(&case.before),
+            edit: in_template(&case.edit),
+            warns: case.warns.clone(),
+        };
+        cases.extend([(PROXIES, "Proxy", case), (POOLS, "ProxyPool", of_pool)]);
+    }
+    cases.extend(rows("pools").into_iter().map(|it| (POOLS, "ProxyPool", it)));
+    for (index, (plural, kind, case)) in cases.into_iter().enumerate() {
+        let mut spec = case.before.clone();
+        let proxy_spec = match plural {
+            POOLS => &mut spec["template"]["spec"],
+            _ => &mut spec,
+        };
+        if proxy_spec["mode"].is_null() {
+            proxy_spec["provider"] = json!("local");
+        }
+        let manifest = json!({
+            "apiVersion": "crawl.example.com/v1alpha1", "kind": kind,
+            "metadata": {"name": format!("case-{index}")}, "spec": spec,
+        });
+        let collection = format!("/apis/crawl.example.com/v1alpha1/namespaces/default/{plural}");
+        send(&client, "POST", &collection, &manifest).await.unwrap();
+        let dry_run = format!("{collection}/case-{index}?dryRun=All");
+        let edit = json!({"spec": case.edit});
+        let (_, warnings) = send(&client, "PATCH", &dry_run, &edit).await.unwrap();
+        let is_right = match (&case.warns, &warnings[..]) {
+            (None, []) => true,
+            (Some(text), [warning]) => warning.contains(text),
+            _ => false,
+        };
+        assert!(is_right, "{edit} of {kind} {spec}: {warnings:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: install"]
+async fn exactly_the_fields_that_can_cost_a_machine_cause_a_warning() {
     let cluster = cluster_with_policy().await;
     let client = cluster.client().await.unwrap();
     for plural in [POOLS, PROXIES] {
@@ -102,9 +162,12 @@ async fn exactly_the_fields_that_need_another_instance_cause_a_warning() {
         let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
         let mut external = example(schema, Fields::All);
         external.pointer_mut(proxy_spec_pointer(plural)).unwrap()["mode"] = json!("External");
+        // Placements override fields of the template, which the table of edits tests.
+        let mut full = example(schema, Fields::All);
+        remove(&mut full, "placements");
         let specs = [
             ("bare", example(schema, Fields::Required)),
-            ("full", example(schema, Fields::All)),
+            ("full", full),
             ("external", external),
         ];
         let collection = format!("/apis/crawl.example.com/v1alpha1/namespaces/default/{plural}");
@@ -123,7 +186,12 @@ async fn exactly_the_fields_that_need_another_instance_cause_a_warning() {
                 let case = format!("{field} of {plural}/{name}: {warnings:?}");
                 let is_costly = costs_machines(plural, &stored["spec"], &edited["spec"]);
                 assert_eq!(!warnings.is_empty(), is_costly, "{case}");
-                assert!(warnings.iter().all(|it| it.contains(&field)), "{case}");
+                // A warning names these two as a whole.
+                let named = ["spec.replaceBanned", "spec.replaceRequests"]
+                    .into_iter()
+                    .find(|whole| field.starts_with(whole))
+                    .unwrap_or(&field);
+                assert!(warnings.iter().all(|it| it.contains(named)), "{case}");
             }
         }
     }
@@ -138,16 +206,39 @@ fn proxy_spec_pointer(plural: &str) -> &'static str {
     }
 }
 
-/// Whether an edit needs other machines, by the fields that the operator compares, or lets `replicas` fall to its default.
+/// Whether an edit can cost machines, by the fields that the operator compares or by a rule that gives machines up.
 fn costs_machines(plural: &str, before: &Value, after: &Value) -> bool {
-    let proxy_spec = |spec: &Value| -> ProxySpec {
-        serde_json::from_value(spec.pointer(proxy_spec_pointer(plural)).unwrap().clone()).unwrap()
+    let proxy_spec = |spec: &Value| {
+        let fields = spec.pointer(proxy_spec_pointer(plural)).unwrap();
+        let mut spec = ProxySpec::deserialize(fields).unwrap();
+        spec.auth.get_or_insert_default().allowed_cidrs.sort();
+        spec
     };
     let old = proxy_spec(before);
     let new = proxy_spec(after);
-    let needs_other_instance = old.instance_fields() != new.instance_fields();
-    let falls_to_default = before["replicas"].as_i64() >= Some(3) && after["replicas"] == 1;
-    (old.is_managed() || new.is_managed()) && (needs_other_instance || falls_to_default)
+    let is_lowered = |pointer: &str| {
+        let limit = |spec: &Value| spec.pointer(pointer).and_then(Value::as_i64);
+        limit(after).is_some_and(|new| limit(before).is_none_or(|old| new < old))
+    };
+    let has_gained = |pointer: &str, key: fn(&Value) -> &Value| {
+        let keys = |spec: &Value| -> Vec<Value> {
+            let list = spec.pointer(pointer).and_then(Value::as_array);
+            list.into_iter().flatten().map(key).cloned().collect()
+        };
+        keys(after).iter().any(|it| !keys(before).contains(it))
+    };
+    let is_costly = old.instance_fields() != new.instance_fields()
+        || old.scheme.unwrap_or(Scheme::Http) != new.scheme.unwrap_or(Scheme::Http)
+        || (before["replicas"].is_i64() && is_lowered("/replicas"))
+        || is_lowered(&format!(
+            "{}/auth/rotateSeconds",
+            proxy_spec_pointer(plural)
+        ))
+        || is_lowered("/maxAgeSeconds")
+        || is_lowered("/replaceBanned/minCooldownSeconds")
+        || has_gained("/replaceBanned/trustedNamespaces", |name| name)
+        || has_gained("/replaceRequests", |request| &request["token"]);
+    (old.is_managed() || new.is_managed()) && is_costly
 }
 
 /// Lets a CRD accept any value of the right type, so that each field can be changed by itself.
@@ -186,10 +277,14 @@ async fn send(
     path: &str,
     object: &Value,
 ) -> Result<(Value, Vec<String>), Value> {
+    let content_type = match method {
+        "PATCH" => "application/merge-patch+json",
+        _ => "application/json",
+    };
     let request = http::Request::builder()
         .method(method)
         .uri(path)
-        .header(CONTENT_TYPE, "application/json")
+        .header(CONTENT_TYPE, content_type)
         .body(Body::from(object.to_string().into_bytes()));
     let (head, body) = client.send(request.unwrap()).await.unwrap().into_parts();
     let answer: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap();
