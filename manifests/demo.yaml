@@ -1251,7 +1251,9 @@ spec:
                 type: array
                 x-kubernetes-list-type: set
               auth:
-                description: Credentials for the proxy, and the networks that may use it.
+                description: >-
+                  Credentials for the proxy, and the networks that may use it. Without them, an
+                  instance with the operator's template checks a login for each lease.
                 properties:
                   allowedCIDRs:
                     description: >-
@@ -1276,9 +1278,9 @@ spec:
                   perLease:
                     description: >-
                       Whether each lease gets its own login, which the machine refuses once the lease
-                      has ended or moved. Otherwise all holders get the same password. The machine
-                      needs the template squid-per-lease.yaml, or its script. A change replaces the
-                      instance.
+                      has ended or moved. Otherwise all holders get the same password. A cloudInit of
+                      your own needs the script of the template squid-per-lease.yaml. Another kind of
+                      login replaces the instance.
                     type: boolean
                   rotateSeconds:
                     description: >-
@@ -1315,14 +1317,17 @@ spec:
                   message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
                   rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
               cloudInit:
-                description: First-boot configuration of a managed instance. A change replaces the instance.
+                description: >-
+                  First-boot configuration of a managed instance. Without it, an instance with
+                  its cloud's default image gets the operator's template for squid. Another text
+                  replaces the instance.
                 properties:
                   inline:
                     description: The configuration itself.
                     maxLength: 65536
                     type: string
                     x-kubernetes-validations:
-                    - message: "inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out if the image has a proxy"
+                    - message: "inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out"
                       rule: self.trim() != ''
                   secretRef:
                     description: >-
@@ -1373,7 +1378,8 @@ spec:
                 default: false
                 description: >-
                   Whether the proxy gets no new leases and its existing leases end within
-                  drainTimeoutSeconds.
+                  drainTimeoutSeconds. Its instance is not replaced for being unhealthy or stopped
+                  meanwhile.
                 type: boolean
               drainTimeoutSeconds:
                 default: 900
@@ -1696,8 +1702,8 @@ spec:
               unhealthyTimeoutSeconds:
                 default: 300
                 description: >-
-                  How long a running instance may be unhealthy, in seconds. After that it is
-                  replaced.
+                  How long an instance may be unhealthy, or stopped without `spot`, in seconds.
+                  After that it is replaced.
                 format: int32
                 maximum: 604800.0
                 minimum: 1.0
@@ -1797,6 +1803,26 @@ spec:
                 required:
                 - since
                 - state
+                type: object
+              builtInTemplate:
+                description: >-
+                  The template of the operator that the instance has. Absent with another
+                  cloud-init, or with none.
+                properties:
+                  name:
+                    description: squid-per-lease, squid or squid-allowlist.
+                    type: string
+                  outdated:
+                    default: false
+                    description: >-
+                      Whether a new instance would get another version. The operator replaces no
+                      instance for that reason.
+                    type: boolean
+                  version:
+                    description: A hash of the template's text. Absent if it is unknown.
+                    type: string
+                required:
+                - name
                 type: object
               conditions:
                 description: >-
@@ -2020,6 +2046,11 @@ spec:
                 type: string
               providerID:
                 description: The provider's ID of the instance, with its zone.
+                type: string
+              specHash:
+                description: >-
+                  A copy of the annotation `crawl.example.com/spec-hash`, from which the operator
+                  restores it. Present only if the instance's tag has an earlier hash.
                 type: string
               termination:
                 description: >-
@@ -2348,7 +2379,7 @@ spec:
                 maxItems: 32
                 type: array
               pricePerGB:
-                description: "What 1,000,000,000 bytes cost, sent or received: a decimal number in quotes, such as \"4.00\". All prices have the same currency. Default: 0."
+                description: "What 1,000,000,000 bytes cost, sent or received: a decimal number in quotes, such as \"4.00\". All prices have the same currency. With a price, healthy External members are probed only every two hours, unless the template sets `healthCheck.healthyIntervalSeconds`. Default: 0."
                 maxLength: 16
                 type: string
               replaceBanned:
@@ -2426,8 +2457,7 @@ spec:
                 - token
                 x-kubernetes-list-type: map
               replicas:
-                default: 1
-                description: "How many members the pool has. Leave it out with `external.listFrom`: there each line of the list is a member, and the pool cannot be scaled."
+                description: "How many members the pool has. Leave it out with `external.listFrom`: there each line of the list is a member, and the pool cannot be scaled. Default: the pool's present size, or 1 for a new pool."
                 format: int32
                 maximum: 100000.0
                 minimum: 0.0
@@ -2505,7 +2535,9 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       auth:
-                        description: Credentials for the proxy, and the networks that may use it.
+                        description: >-
+                          Credentials for the proxy, and the networks that may use it. Without them, an
+                          instance with the operator's template checks a login for each lease.
                         properties:
                           allowedCIDRs:
                             description: >-
@@ -2530,9 +2562,9 @@ spec:
                           perLease:
                             description: >-
                               Whether each lease gets its own login, which the machine refuses once the lease
-                              has ended or moved. Otherwise all holders get the same password. The machine
-                              needs the template squid-per-lease.yaml, or its script. A change replaces the
-                              instance.
+                              has ended or moved. Otherwise all holders get the same password. A cloudInit of
+                              your own needs the script of the template squid-per-lease.yaml. Another kind of
+                              login replaces the instance.
                             type: boolean
                           rotateSeconds:
                             description: >-
@@ -2569,14 +2601,17 @@ spec:
                           message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
                           rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
                       cloudInit:
-                        description: First-boot configuration of a managed instance. A change replaces the instance.
+                        description: >-
+                          First-boot configuration of a managed instance. Without it, an instance with
+                          its cloud's default image gets the operator's template for squid. Another text
+                          replaces the instance.
                         properties:
                           inline:
                             description: The configuration itself.
                             maxLength: 65536
                             type: string
                             x-kubernetes-validations:
-                            - message: "inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out if the image has a proxy"
+                            - message: "inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out"
                               rule: self.trim() != ''
                           secretRef:
                             description: >-
@@ -2627,7 +2662,8 @@ spec:
                         default: false
                         description: >-
                           Whether the proxy gets no new leases and its existing leases end within
-                          drainTimeoutSeconds.
+                          drainTimeoutSeconds. Its instance is not replaced for being unhealthy or stopped
+                          meanwhile.
                         type: boolean
                       drainTimeoutSeconds:
                         default: 900
@@ -2950,8 +2986,8 @@ spec:
                       unhealthyTimeoutSeconds:
                         default: 300
                         description: >-
-                          How long a running instance may be unhealthy, in seconds. After that it is
-                          replaced.
+                          How long an instance may be unhealthy, or stopped without `spot`, in seconds.
+                          After that it is replaced.
                         format: int32
                         maximum: 604800.0
                         minimum: 1.0
@@ -3008,7 +3044,7 @@ spec:
                 - spec
                 type: object
               usePaidTime:
-                description: "Keeps a member that the pool no longer needs until shortly before the hour that is paid for ends, and takes it back instead of buying another machine. This concerns only machines whose cloud bills whole hours, as their `status.billing` shows. Default: false, so an idle surplus member is deleted at once."
+                description: "Keeps a member that the pool no longer needs until shortly before the hour that is paid for ends, and takes it back instead of buying another machine. This concerns only machines whose cloud bills whole hours, as their `status.billing` shows. With false, an idle surplus member is deleted at once. Default: true."
                 type: boolean
             required:
             - template
@@ -3033,7 +3069,7 @@ spec:
               rule: "!has(self.external) || !has(self.template.spec.auth) || !(has(self.template.spec.auth.secretRef) || self.template.spec.auth.generate)"
             - fieldPath: .replicas
               message: "a pool with external.listFrom has one member for each line of the list and cannot be scaled: leave replicas out, and add or remove lines"
-              rule: "!has(self.external) || self.replicas == 1"
+              rule: "!has(self.external) || !has(self.replicas) || self.replicas == 1"
             - fieldPath: .external
               message: "maxAgeSeconds, placements and limits are forbidden with external.listFrom: they are for members that the operator creates at a provider"
               reason: FieldValueForbidden
@@ -3179,8 +3215,7 @@ spec:
                   Ready, Progressing, and Withheld while something prevents new members or
                   replacements. Shrinking while there are surplus members, PlacementsMet while members
                   are misplaced, RequestsValid while a request has no effect, PasswordsRotated while
-                  a password is overdue, PaidTimeUsed after a machine was deleted early in its paid
-                  hour, and ListValid with `external.listFrom`.
+                  a password is overdue, and ListValid with `external.listFrom`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -3699,9 +3734,10 @@ rules:
 - apiGroups: [crawl.example.com]
   resources: [providers]
   verbs: [use]
+# It patches a pool only to fill in a missing `replicas`.
 - apiGroups: [crawl.example.com]
   resources: [proxypools]
-  verbs: [get, list, watch]
+  verbs: [get, list, watch, patch]
 - apiGroups: [crawl.example.com]
   resources: [proxies/status, proxypools/status]
   verbs: [update]
@@ -4588,6 +4624,46 @@ spec:
   - name: isUpdating
     expression: >-
       variables.isPool && dyn(oldObject).?status.?updatedReplicas.orValue(0) < dyn(oldObject).?status.?replicas.orValue(0)
+  # The pool's own fields. A Proxy has none of them.
+  - name: oldPool
+    expression: dyn(oldObject.spec)
+  - name: pool
+    expression: dyn(object.spec)
+  # The fields of the template that the placements override for every member.
+  - name: overridden
+    expression: >-
+      variables.pool.?placements.orValue([]).size() == 0 ||
+      dyn(oldObject).?status.?conditions.orValue([]).exists(c, c.reason == "OutsidePlacements") ? [] : [
+      "placement.spot",
+      variables.pool.placements.all(p, has(p.zone)) ? "placement.zone" : "",
+      variables.pool.placements.all(p, has(p.machineType)) ? "placement.machineType" : "",
+      variables.pool.placements.all(p, has(p.provider)) ? "provider" : ""]
+  # Members inherit the template's placement only at the template's provider.
+  - name: isProviderInherited
+    expression: >-
+      [variables.before, variables.after].exists(spec,
+      spec.?placement.orValue({}).exists(key, !(("placement." + key) in variables.overridden)))
+  # The inline cloud-init before and after, as a machine gets it: without CR and trailing blank lines.
+  - name: texts
+    expression: >-
+      [variables.before, variables.after].map(spec,
+      string(spec.?cloudInit.?inline.orValue("")).replace("\r\n", "\n").replace("\r", "\n").find("(?s)^.*\\S[^\\n]*"))
+  - name: networks
+    expression: '[variables.before, variables.after].map(spec, spec.?auth.?allowedCIDRs.orValue([]))'
+  - name: hasSameNetworks
+    expression: >-
+      variables.networks.all(list, list.all(network,
+      variables.networks[0].filter(it, it == network).size() == variables.networks[1].filter(it, it == network).size()))
+  - name: usesNetworks
+    expression: >-
+      variables.texts[1] == "" || variables.after.?cloudInit.?secretRef.hasValue() || variables.texts[1].contains("proxy.allowedCIDRs")
+  # The fields whose edit changes nothing on a machine.
+  - name: harmless
+    expression: >-
+      variables.overridden.filter(field, field != "provider" || !variables.isProviderInherited) + [
+      variables.texts[0] == variables.texts[1] ? "cloudInit.inline" : "",
+      variables.hasSameNetworks || !variables.usesNetworks ? "auth.allowedCIDRs" : ""]
+  # The fields of the Proxy or of the template whose edit can cost a machine.
   - name: changed
     expression: >-
       [
@@ -4607,21 +4683,37 @@ spec:
       variables.before.?placement.?zone.orValue("") == variables.after.?placement.?zone.orValue("") ? "" : "placement.zone",
       variables.before.?port.orValue(0) == variables.after.?port.orValue(0) ? "" : "port",
       variables.before.?provider.orValue("") == variables.after.?provider.orValue("") ? "" : "provider",
+      variables.before.?scheme.orValue("http") == variables.after.?scheme.orValue("http") ? "" : "scheme",
+      variables.after.?auth.?rotateSeconds.orValue(1000000000) < variables.before.?auth.?rotateSeconds.orValue(1000000000) ? "auth.rotateSeconds" : ""
+      ].filter(field, field != "" && !(field in variables.harmless))
+  - name: changedInPool
+    expression: >-
+      [
+      variables.pool.?maxAgeSeconds.orValue(1000000000) < variables.oldPool.?maxAgeSeconds.orValue(1000000000) ? "spec.maxAgeSeconds" : "",
+      variables.pool.?replaceRequests.orValue([]).all(request,
+      variables.oldPool.?replaceRequests.orValue([]).exists(old, old.token == request.token)) ? "" : "spec.replaceRequests",
+      variables.pool.?replaceBanned.?minCooldownSeconds.orValue(1000000000) < variables.oldPool.?replaceBanned.?minCooldownSeconds.orValue(1000000000) ||
+      variables.pool.?replaceBanned.?trustedNamespaces.orValue([]).exists(name,
+      !(name in variables.oldPool.?replaceBanned.?trustedNamespaces.orValue([]))) ? "spec.replaceBanned" : ""
       ].filter(field, field != "")
+  # A pool without `replicas` keeps its size.
+  - name: oldReplicas
+    expression: variables.oldPool.?replicas.orValue(dyn(oldObject).?status.?desiredReplicas.orValue(0))
   validations:
-  - expression: '!variables.hasMachines || variables.changed.size() == 0'
+  - expression: '!variables.hasMachines || variables.changed.size() + variables.changedInPool.size() == 0'
     messageExpression: >-
-      "changing " + variables.changed.map(field, (variables.isPool ? "spec.template.spec." : "spec.") + field).join(", ") +
+      "changing " + (variables.changed.map(field, (variables.isPool ? "spec.template.spec." : "spec.") + field) + variables.changedInPool).join(", ") +
       (variables.isPool
       ? " can replace the machines of pool " + object.metadata.name + " and change their addresses."
       : " can replace the machine of proxy " + object.metadata.name + " and change its address.") +
-      (variables.isUpdating ? " But if you are taking the last edit back, the machines that are not replaced yet stay." : "") +
+      (variables.changedInPool.size() == 0 && variables.changed.all(field, field.matches("^(cloudInit|auth[.](secretRef|generate|perLease|allowedCIDRs))"))
+      ? " A machine stays if it would get the same cloud-init and credentials as before, which this check cannot see." : "") +
+      (variables.isUpdating && variables.changed.size() > 0 ? " If you are taking the last edit back, the machines that are not replaced yet stay." : "") +
       " This is only a warning, and does not stop the edit."
-  - expression: >-
-      !variables.isPool || !variables.hasMachines || dyn(oldObject.spec).replicas < 3 || dyn(object.spec).replicas != 1
+  - expression: '!variables.hasMachines || variables.pool.?replicas.orValue(variables.oldReplicas) >= variables.oldReplicas'
     messageExpression: >-
-      "spec.replicas falls from " + string(dyn(oldObject.spec).replicas) + " to 1, which is its default when a manifest leaves it out." +
-      " Pool " + object.metadata.name + " then deletes all machines but one, and loses their addresses." +
+      "spec.replicas falls from " + string(variables.oldReplicas) + " to " + string(variables.pool.replicas) +
+      ", so pool " + object.metadata.name + " deletes machines and loses their addresses." +
       " This is only a warning, and does not stop the edit."
 ---
 # Refuses pods on which the label crawl.example.com/connect would not work. They would crawl from the address of their node.

@@ -65,8 +65,9 @@ def measure(web: Web, name: str, size: int, *, is_new: bool) -> tuple[float, flo
         time.sleep(IDLE_SECONDS)
         daily = (meter.bytes - before) * DAY_SECONDS / IDLE_SECONDS
         print(f"{name}: {one_probe} bytes for a probe, and {meter.bytes - before} in {IDLE_SECONDS} idle seconds")
-        # A new pool probes its healthy proxies only every few hours. The measurement misses that, so it is added here.
-        healthy_interval = kubectl("get", "proxypool", name, "-o", "jsonpath={..healthyIntervalSeconds}")
+        # A pool with a price probes its healthy proxies only every few hours. The measurement misses that, so it is added here.
+        of_member = "jsonpath={.items[0].spec.healthCheck.healthyIntervalSeconds}"
+        healthy_interval = kubectl("get", "proxies", f"--selector=crawl.example.com/pool={name}", "-o", of_member)
         if healthy_interval:
             daily += size * one_probe * DAY_SECONDS / int(healthy_interval)
     return estimated_bytes(output, name) * PRICE / 1e9, daily * PRICE / 1e9

@@ -89,7 +89,9 @@ spec:
                 type: array
                 x-kubernetes-list-type: set
               auth:
-                description: Credentials for the proxy, and the networks that may use it.
+                description: >-
+                  Credentials for the proxy, and the networks that may use it. Without them, an
+                  instance with the operator's template checks a login for each lease.
                 properties:
                   allowedCIDRs:
                     description: >-
@@ -114,9 +116,9 @@ spec:
                   perLease:
                     description: >-
                       Whether each lease gets its own login, which the machine refuses once the lease
-                      has ended or moved. Otherwise all holders get the same password. The machine
-                      needs the template squid-per-lease.yaml, or its script. A change replaces the
-                      instance.
+                      has ended or moved. Otherwise all holders get the same password. A cloudInit of
+                      your own needs the script of the template squid-per-lease.yaml. Another kind of
+                      login replaces the instance.
                     type: boolean
                   rotateSeconds:
                     description: >-
@@ -153,14 +155,17 @@ spec:
                   message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
                   rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
               cloudInit:
-                description: First-boot configuration of a managed instance. A change replaces the instance.
+                description: >-
+                  First-boot configuration of a managed instance. Without it, an instance with
+                  its cloud's default image gets the operator's template for squid. Another text
+                  replaces the instance.
                 properties:
                   inline:
                     description: The configuration itself.
                     maxLength: 65536
                     type: string
                     x-kubernetes-validations:
-                    - message: "inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out if the image has a proxy"
+                    - message: "inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out"
                       rule: self.trim() != ''
                   secretRef:
                     description: >-
@@ -211,7 +216,8 @@ spec:
                 default: false
                 description: >-
                   Whether the proxy gets no new leases and its existing leases end within
-                  drainTimeoutSeconds.
+                  drainTimeoutSeconds. Its instance is not replaced for being unhealthy or stopped
+                  meanwhile.
                 type: boolean
               drainTimeoutSeconds:
                 default: 900
@@ -534,8 +540,8 @@ spec:
               unhealthyTimeoutSeconds:
                 default: 300
                 description: >-
-                  How long a running instance may be unhealthy, in seconds. After that it is
-                  replaced.
+                  How long an instance may be unhealthy, or stopped without `spot`, in seconds.
+                  After that it is replaced.
                 format: int32
                 maximum: 604800.0
                 minimum: 1.0
@@ -635,6 +641,26 @@ spec:
                 required:
                 - since
                 - state
+                type: object
+              builtInTemplate:
+                description: >-
+                  The template of the operator that the instance has. Absent with another
+                  cloud-init, or with none.
+                properties:
+                  name:
+                    description: squid-per-lease, squid or squid-allowlist.
+                    type: string
+                  outdated:
+                    default: false
+                    description: >-
+                      Whether a new instance would get another version. The operator replaces no
+                      instance for that reason.
+                    type: boolean
+                  version:
+                    description: A hash of the template's text. Absent if it is unknown.
+                    type: string
+                required:
+                - name
                 type: object
               conditions:
                 description: >-
@@ -858,6 +884,11 @@ spec:
                 type: string
               providerID:
                 description: The provider's ID of the instance, with its zone.
+                type: string
+              specHash:
+                description: >-
+                  A copy of the annotation `crawl.example.com/spec-hash`, from which the operator
+                  restores it. Present only if the instance's tag has an earlier hash.
                 type: string
               termination:
                 description: >-

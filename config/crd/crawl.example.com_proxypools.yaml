@@ -264,7 +264,7 @@ spec:
                 maxItems: 32
                 type: array
               pricePerGB:
-                description: "What 1,000,000,000 bytes cost, sent or received: a decimal number in quotes, such as \"4.00\". All prices have the same currency. Default: 0."
+                description: "What 1,000,000,000 bytes cost, sent or received: a decimal number in quotes, such as \"4.00\". All prices have the same currency. With a price, healthy External members are probed only every two hours, unless the template sets `healthCheck.healthyIntervalSeconds`. Default: 0."
                 maxLength: 16
                 type: string
               replaceBanned:
@@ -342,8 +342,7 @@ spec:
                 - token
                 x-kubernetes-list-type: map
               replicas:
-                default: 1
-                description: "How many members the pool has. Leave it out with `external.listFrom`: there each line of the list is a member, and the pool cannot be scaled."
+                description: "How many members the pool has. Leave it out with `external.listFrom`: there each line of the list is a member, and the pool cannot be scaled. Default: the pool's present size, or 1 for a new pool."
                 format: int32
                 maximum: 100000.0
                 minimum: 0.0
@@ -421,7 +420,9 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       auth:
-                        description: Credentials for the proxy, and the networks that may use it.
+                        description: >-
+                          Credentials for the proxy, and the networks that may use it. Without them, an
+                          instance with the operator's template checks a login for each lease.
                         properties:
                           allowedCIDRs:
                             description: >-
@@ -446,9 +447,9 @@ spec:
                           perLease:
                             description: >-
                               Whether each lease gets its own login, which the machine refuses once the lease
-                              has ended or moved. Otherwise all holders get the same password. The machine
-                              needs the template squid-per-lease.yaml, or its script. A change replaces the
-                              instance.
+                              has ended or moved. Otherwise all holders get the same password. A cloudInit of
+                              your own needs the script of the template squid-per-lease.yaml. Another kind of
+                              login replaces the instance.
                             type: boolean
                           rotateSeconds:
                             description: >-
@@ -485,14 +486,17 @@ spec:
                           message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
                           rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
                       cloudInit:
-                        description: First-boot configuration of a managed instance. A change replaces the instance.
+                        description: >-
+                          First-boot configuration of a managed instance. Without it, an instance with
+                          its cloud's default image gets the operator's template for squid. Another text
+                          replaces the instance.
                         properties:
                           inline:
                             description: The configuration itself.
                             maxLength: 65536
                             type: string
                             x-kubernetes-validations:
-                            - message: "inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out if the image has a proxy"
+                            - message: "inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out"
                               rule: self.trim() != ''
                           secretRef:
                             description: >-
@@ -543,7 +547,8 @@ spec:
                         default: false
                         description: >-
                           Whether the proxy gets no new leases and its existing leases end within
-                          drainTimeoutSeconds.
+                          drainTimeoutSeconds. Its instance is not replaced for being unhealthy or stopped
+                          meanwhile.
                         type: boolean
                       drainTimeoutSeconds:
                         default: 900
@@ -866,8 +871,8 @@ spec:
                       unhealthyTimeoutSeconds:
                         default: 300
                         description: >-
-                          How long a running instance may be unhealthy, in seconds. After that it is
-                          replaced.
+                          How long an instance may be unhealthy, or stopped without `spot`, in seconds.
+                          After that it is replaced.
                         format: int32
                         maximum: 604800.0
                         minimum: 1.0
@@ -924,7 +929,7 @@ spec:
                 - spec
                 type: object
               usePaidTime:
-                description: "Keeps a member that the pool no longer needs until shortly before the hour that is paid for ends, and takes it back instead of buying another machine. This concerns only machines whose cloud bills whole hours, as their `status.billing` shows. Default: false, so an idle surplus member is deleted at once."
+                description: "Keeps a member that the pool no longer needs until shortly before the hour that is paid for ends, and takes it back instead of buying another machine. This concerns only machines whose cloud bills whole hours, as their `status.billing` shows. With false, an idle surplus member is deleted at once. Default: true."
                 type: boolean
             required:
             - template
@@ -949,7 +954,7 @@ spec:
               rule: "!has(self.external) || !has(self.template.spec.auth) || !(has(self.template.spec.auth.secretRef) || self.template.spec.auth.generate)"
             - fieldPath: .replicas
               message: "a pool with external.listFrom has one member for each line of the list and cannot be scaled: leave replicas out, and add or remove lines"
-              rule: "!has(self.external) || self.replicas == 1"
+              rule: "!has(self.external) || !has(self.replicas) || self.replicas == 1"
             - fieldPath: .external
               message: "maxAgeSeconds, placements and limits are forbidden with external.listFrom: they are for members that the operator creates at a provider"
               reason: FieldValueForbidden
@@ -1095,8 +1100,7 @@ spec:
                   Ready, Progressing, and Withheld while something prevents new members or
                   replacements. Shrinking while there are surplus members, PlacementsMet while members
                   are misplaced, RequestsValid while a request has no effect, PasswordsRotated while
-                  a password is overdue, PaidTimeUsed after a machine was deleted early in its paid
-                  hour, and ListValid with `external.listFrom`.
+                  a password is overdue, and ListValid with `external.listFrom`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

@@ -13,9 +13,10 @@ rules:
 - apiGroups: [crawl.example.com]
   resources: [providers]
   verbs: [use]
+# It patches a pool only to fill in a missing `replicas`.
 - apiGroups: [crawl.example.com]
   resources: [proxypools]
-  verbs: [get, list, watch]
+  verbs: [get, list, watch, patch]
 - apiGroups: [crawl.example.com]
   resources: [proxies/status, proxypools/status]
   verbs: [update]

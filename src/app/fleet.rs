@@ -99,6 +99,7 @@ impl Startup {
             Arc::clone(clock),
             settings(args, cluster_id.clone(), namespace),
         );
+        let proxy_context = Arc::new(proxy_context);
         let mut pool_context = pool::Context::new(
             client.clone(),
             proxies.store(),
@@ -108,6 +109,7 @@ impl Startup {
         )
         .with_health_engine(health_engine.clone())
         .with_interruptions(pools.store(), tasks.shutdown())
+        .with_proxy_controller(Arc::clone(&proxy_context))
         .with_max_list_proxies(args.max_list_proxies)
         .with_unreadable(proxies.unreadable());
         metrics::register_proxy_count(registry, proxies.store())?;
@@ -133,7 +135,7 @@ impl Startup {
             health_engine,
             verdicts,
             garbage_collector,
-            proxy_context: Arc::new(proxy_context),
+            proxy_context,
             pool_context: Arc::new(pool_context),
             proxies,
             pools,

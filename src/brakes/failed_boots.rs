@@ -3,7 +3,7 @@
 //! Such a member has no address to lose, so the pool deletes it and creates another in a placement that has had no
 //! failed boot. That is a *trial*, and the other members follow only after it has passed a probe. When every placement
 //! has failed, the cause is probably not in the machines, so the pool *stops*. Until its owner resumes or edits it, it
-//! only replaces machines that have served.
+//! only replaces machines that have served, and buys a single trial machine if no failed one is left.
 //!
 //! A move deletes the member that shows the failure, so `status.failedBoots` remembers the placements.
 
@@ -16,8 +16,10 @@ use crawl_api::pool::{FailedBoots, FailedPlacement, ProxyPool};
 use crawl_api::proxy::{BootState, DeletionPolicy, Proxy};
 use jiff::Timestamp;
 use kube::ResourceExt;
+use kube::runtime::reflector::Store;
 
 use super::exhaustion::EXHAUSTED_FOR;
+use crate::instance_facts::may_have_served;
 use crate::placement::{self, PlacementState, prices};
 use crate::spec_hash;
 
@@ -36,8 +38,26 @@ pub(crate) struct Trials {
 /// Abandon, the machine would keep running.
 pub(crate) fn failed_since(member: &Proxy) -> Option<Timestamp> {
     let boot = member.boot().filter(|it| it.state == BootState::Failed)?;
-    let has_to_stay = member.spec.paused || member.spec.deletion_policy == DeletionPolicy::Abandon;
+    let has_to_stay = member.spec.paused
+        || member.spec.drain
+        || member.spec.deletion_policy == DeletionPolicy::Abandon;
     (!has_to_stay).then_some(boot.since.0)
+}
+
+/// Whether this member of a stopped pool may get a machine. Only a member with a new machine notices that a Secret or a
+/// firewall is mended. So if no member has one, the oldest of those that wait gets it.
+pub(super) fn is_trial(member: &Proxy, proxies: &Store<Proxy>) -> bool {
+    let pool_uid = member.pool().map(|pool| &pool.uid);
+    let order = |it: &Proxy| (it.creation_timestamp(), it.name_any());
+    let comes_first = |peer: &Proxy| {
+        let is_active = !peer.spec.paused && peer.metadata.deletion_timestamp.is_none();
+        peer.pool().map(|pool| &pool.uid) == pool_uid
+            && peer.metadata.uid != member.metadata.uid
+            && is_active
+            && !may_have_served(peer)
+            && (peer.has_instance() || order(peer) < order(member))
+    };
+    proxies.find(comes_first).is_none()
 }
 
 impl Trials {
@@ -143,7 +163,9 @@ fn compute_record(
 /// A hash of all that an owner may change to end failed boots. `replicas` is left out, because an AutoScaler changes it.
 fn hash_settings(pool: &ProxyPool) -> String {
     let mut spec = pool.spec.clone();
-    spec.replicas = 0;
+    spec.replicas = Some(0);
+    // Stored hashes leave out `usePaidTime: false`. With another hash, an upgrade would count as an edit.
+    spec.use_paid_time = spec.use_paid_time.filter(|is_used| *is_used);
     let resume = pool.annotations().get(names::ANNOTATION_RESUME);
     spec_hash::versioned("v1", &(spec, resume))
 }
@@ -180,7 +202,7 @@ fn is_forgiven(
     let timeout = pool.spec.template.spec.provisioning_timeout();
     let since_failure = now.duration_since(entry.since.0) - timeout;
     let has_rested = Duration::try_from(since_failure).is_ok_and(|time| time >= EXHAUSTED_FOR);
-    let has_all_members = usize::try_from(pool.spec.replicas).is_ok_and(|it| members.len() >= it);
+    let has_all_members = usize::try_from(pool.replicas()).is_ok_and(|it| members.len() >= it);
     let may_return = has_rested && has_all_members;
     let is_newer = |member: &Proxy| member.boot().is_some_and(|it| it.since >= entry.since);
     let mut working = members.iter().filter(|it| it.is_healthy() && is_newer(it));
@@ -209,7 +231,7 @@ mod tests {
     use crawl_api::proxy::Boot;
 
     use super::*;
-    use crate::pool::tests::{at, member_at, placed};
+    use crate::pool::tests::{at, cache, member, member_at, placed};
 
     /// A member whose machine was created at the second `created`.
     fn booted(pool: &ProxyPool, index: usize, created: i64, state: BootState) -> Proxy {
@@ -234,6 +256,33 @@ mod tests {
         let conditions = &mut member.status.get_or_insert_default().conditions;
         c::set(conditions, healthy, None, at(3000));
         compute_record(&pool, &[Arc::new(member)], &failed[2..], at(3000)).stopped
+    }
+
+    #[test]
+    fn neither_replicas_nor_unused_paid_time_count_as_an_edit() {
+        let mut pool = placed(4);
+        let before = hash_settings(&pool);
+        pool.spec.replicas = None;
+        pool.spec.use_paid_time = Some(false);
+        assert_eq!(hash_settings(&pool), before);
+    }
+
+    #[test]
+    fn only_one_member_of_a_stopped_pool_is_its_trial() {
+        let pool = placed(3);
+        let with_machine = |state| {
+            let mut member = booted(&pool, 0, 50, state);
+            member.status.get_or_insert_default().provider_id = Some("mock://a/1".into());
+            member
+        };
+        let trials = |other: Proxy| {
+            let waiting = [member("older", 1), member("newer", 2)];
+            let proxies = cache(&[&waiting[..], &[other]].concat());
+            waiting.map(|it| is_trial(&it, &proxies))
+        };
+        assert_eq!(trials(with_machine(BootState::Passed)), [true, false]);
+        assert_eq!(trials(with_machine(BootState::Pending)), [false, false]);
+        assert_eq!(trials(with_machine(BootState::Failed)), [false, false]);
     }
 
     #[test]

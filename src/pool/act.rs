@@ -244,7 +244,7 @@ async fn set_surplus(
     })
     .await;
     if let Some(names) = writes.names() {
-        let ending = if pool.spec.use_paid_time {
+        let ending = if pool.uses_paid_time() {
             "its leases and any paid hour have"
         } else {
             "its leases have"
@@ -440,7 +440,7 @@ async fn patch(
         return Ok(());
     };
     ctx.expectations
-        .expect_patch(pool, uid, &change.last_applied, ctx.clock.elapsed());
+        .expect_patch(pool, uid, change.records.clone(), ctx.clock.elapsed());
     let patched = merge(api, member, change.patch.clone()).await;
     if patched.is_err() {
         ctx.expectations.cancel(pool, uid);

@@ -182,7 +182,7 @@ fn outdated_members(
 /// also slow down the growth and the repairs of existing pools.
 fn default_limit(pool: &ProxyPool) -> Option<usize> {
     let configured = pool.spec.limits.as_ref().and_then(|it| it.creates_per_hour);
-    let size = usize::try_from(pool.spec.replicas).unwrap_or_default();
+    let size = usize::try_from(pool.replicas()).unwrap_or_default();
     match configured {
         Some(_) => None,
         None => Some(size.max(MAX_USELESS)),

@@ -16,6 +16,7 @@ use runtime_kit::Clock;
 use tokio_util::sync::CancellationToken;
 
 use super::expectations::Expectations;
+use super::harmless_edits::Comparisons;
 use super::lease_counts::LeaseCounter;
 use super::limits::SUPPORTED_MEMBERS;
 use super::list::downloads::ListDownloads;
@@ -25,6 +26,7 @@ use crate::brakes::exhaustion::ExhaustedPlacements;
 use crate::health::Engine;
 use crate::lease_api_client::LeaseApi;
 use crate::metrics::Replacements;
+use crate::proxy;
 
 /// The shared state of the pool controller.
 pub struct Context {
@@ -43,6 +45,10 @@ pub struct Context {
     pub(super) expectations: Expectations,
     /// The placements that have recently given a member no machine.
     pub(super) exhausted: ExhaustedPlacements,
+    /// Knows what machine a spec asks for. Without it, no edit of a template counts as harmless.
+    pub(super) proxy_controller: Option<Arc<proxy::Context>>,
+    /// Which members keep their machines after an edit of their template.
+    pub(super) comparisons: Comparisons,
     /// The lists of proxies that pools download from a vendor.
     pub(super) downloads: ListDownloads,
     pub(super) max_list_proxies: usize,
@@ -78,6 +84,8 @@ impl Context {
             states: ObjectStates::default(),
             expectations: Expectations::default(),
             exhausted: ExhaustedPlacements::default(),
+            proxy_controller: None,
+            comparisons: Comparisons::default(),
             downloads: ListDownloads::default(),
             max_list_proxies: SUPPORTED_MEMBERS,
             parsed_lists: ParsedLists::default(),
@@ -98,6 +106,11 @@ impl Context {
     /// Sets the record of Proxies that cannot be decoded, and of which the cache has only a part.
     pub(crate) fn with_unreadable(self, unreadable: UnreadableObjects<Proxy>) -> Self {
         Self { unreadable, ..self }
+    }
+
+    pub(crate) fn with_proxy_controller(mut self, context: Arc<proxy::Context>) -> Self {
+        self.proxy_controller = Some(context);
+        self
     }
 
     pub(crate) fn with_max_list_proxies(self, max_list_proxies: usize) -> Self {
@@ -149,6 +162,7 @@ impl Context {
         self.states.forget(uid);
         self.expectations.forget(uid);
         self.exhausted.forget(uid);
+        self.comparisons.forget(uid);
         self.forget_list(uid);
     }
 

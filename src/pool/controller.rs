@@ -24,11 +24,14 @@ use super::list::secrets::ListData;
 use super::plan::{self, Action};
 use super::read::Observed;
 use super::state::PoolState;
-use super::{act, banned, cooldown_growth, fallback, read, status};
+use super::{act, banned, cooldown_growth, fallback, harmless_edits, read, replicas, status};
 
 /// The time until the next pass if this one found an outdated cache. A pass also starts as soon as
 /// the missing change reaches the cache.
 const CACHE_RETRY: Duration = Duration::from_secs(1);
+
+/// The time until the next pass if this one could not use a Secret of an edited template.
+const TEMPLATE_RETRY: Duration = Duration::from_secs(5);
 
 /// The time until the next pass if this one could not read the pool's list of proxies.
 const LIST_RETRY: Duration = Duration::from_secs(20);
@@ -104,7 +107,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     let ban_view = Box::pin(read::read_bans(ctx, pool)).await;
     // The unreadable Proxies are collected before and after the members are read, because the watch can change them in between.
     let mut unreadable = ctx.unreadable.all();
-    let observed = observe(ctx, pool, list, now, elapsed);
+    let mut observed = observe(ctx, pool, list, now, elapsed);
     unreadable.extend(ctx.unreadable.all());
     *pause = pause_for(observed.proxies.len());
     if let Some(problem) = unreadable_member(&unreadable, &observed.proxies) {
@@ -113,9 +116,19 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         return Ok(Next::await_change());
     }
     report_exhausted_placements(ctx, pool, &observed.newly_exhausted).await;
+    observed.edits = Box::pin(harmless_edits::find(ctx, pool, &observed.proxies)).await;
 
     // Plan. The banned members are marked as outdated first, so that the plan replaces them.
     let mut state = PoolState::new(pool, &observed, now);
+    let mut fill_in_failure = None;
+    if pool.spec.replicas.is_none() {
+        match Box::pin(replicas::fill_in(ctx, pool, state.replicas)).await {
+            Ok(()) => return Ok(Next::requeue(CACHE_RETRY)),
+            Err(error) if error.is_outdated_cache() => return Err(error),
+            // The pool knows its size anyway, so it goes on.
+            Err(error) => fill_in_failure = Some(error),
+        }
+    }
     record_download_history(ctx, pool, &state);
     let ban_plan = ban_view.and_then(|view| banned::plan_bans(pool, &state.members, &view, now));
     if let Some(ban_plan) = &ban_plan {
@@ -134,6 +147,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     drop(observed);
     let has_many_writes = action.size() >= plan::MIN_BATCH;
     let failure = Box::pin(act::act(ctx, pool, action)).await.err();
+    let failure = failure.or(fill_in_failure);
 
     // Write the status, even if the action has failed, so that it shows the failure.
     let shown_failure = failure.as_ref().filter(|error| !error.is_outdated_cache());
@@ -221,6 +235,7 @@ fn schedule_next_pass(
         awaits_lease_api.then_some(lease_counts::RETRY),
         state.next_change,
         list_wait,
+        state.template_problem.as_ref().map(|_| TEMPLATE_RETRY),
         replaces_banned.then_some(BAN_POLL),
         ctx.downloads.take_next_check(&uid),
     ];

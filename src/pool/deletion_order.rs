@@ -73,9 +73,19 @@ struct SortKey<'a> {
     leases: i32,
     is_up_to_date: bool,
     placement_position: Reverse<usize>,
-    paid_until: Option<Timestamp>,
-    created: Timestamp,
+    age: AgeOrder,
     name: &'a str,
+}
+
+/// The last rule of [`choose`]. All members of one choice have the same variant.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum AgeOrder {
+    NewestMachineFirst(Reverse<Timestamp>),
+    OldestFirst {
+        /// It is `None` when the pool shrinks.
+        paid_until: Option<Timestamp>,
+        created: Timestamp,
+    },
 }
 
 /// Chooses the members that leave. Each of these rules decides only among the members that are equal so far:
@@ -87,7 +97,9 @@ struct SortKey<'a> {
 ///    When a spread is updated and lacks money, dearer members go first.
 /// 4. Idle members go first, then those in the fullest placement of a spread, and then those with fewer leases.
 /// 5. Outdated members go first, and then those in the least preferred placement.
-/// 6. Members whose paid time ends soonest go first, and then older ones.
+/// 6. A pool that shrinks gives up its newest machines, because sessions and allow lists know the old
+///    addresses. With `maxAgeSeconds`, it gives up its oldest members, which would go soon anyway.
+///    In an update, members whose paid time ends soonest go first, and then older ones.
 ///
 /// An update that has to free a quota stops before the first member whose deletion would free none.
 /// So the choice can have fewer members than `count`.
@@ -173,9 +185,20 @@ impl<'a> Rules<'a> {
             leases: self.state.lease_counts.of(member),
             is_up_to_date: member.outdated.is_none(),
             placement_position: Reverse(self.state.preference(member)),
-            paid_until: member.paid_until,
-            created: member.created,
+            age: self.age_order(member),
             name: member.name.as_str(),
+        }
+    }
+
+    fn age_order(&self, member: &Member) -> AgeOrder {
+        let is_update = self.purpose != Purpose::Shrink;
+        if is_update || self.state.has_max_age {
+            AgeOrder::OldestFirst {
+                paid_until: member.paid_until.filter(|_| is_update),
+                created: member.created,
+            }
+        } else {
+            AgeOrder::NewestMachineFirst(Reverse(member.machine_created))
         }
     }
 

@@ -29,6 +29,8 @@ pub enum Error {
         #[source]
         source: kube::Error,
     },
+    #[error("cannot fill in the missing spec.replicas of the pool")]
+    Replicas(#[source] kube::Error),
     #[error("cannot write the status of the pool")]
     Status(#[source] kube::Error),
 }
@@ -42,6 +44,7 @@ impl Error {
             | Self::Delete { source, .. }
             | Self::Patch { source, .. }
             | Self::WriteSecret { source, .. }
+            | Self::Replicas(source)
             | Self::Status(source) => source.class(),
         };
         matches!(class, ErrorClass::Conflict | ErrorClass::NotFound)
@@ -59,6 +62,7 @@ impl Error {
             Self::Delete { .. }
             | Self::Patch { .. }
             | Self::WriteSecret { .. }
+            | Self::Replicas(_)
             | Self::Status(_) => text,
         }
     }

@@ -8,11 +8,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::names;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 use parking_lot::Mutex;
+
+use super::template::Records;
 
 /// The time after which a write that the cache still does not show counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,8 +32,8 @@ pub(super) struct Expected {
     pub created: HashMap<String, Duration>,
     /// The deletes, by the member's UID.
     pub deleted: HashMap<String, Duration>,
-    /// The patches by the member's UID, each with its new [`names::ANNOTATION_APPLIED_TEMPLATE`].
-    pub patched: HashMap<String, (String, Duration)>,
+    /// The patches by the member's UID, each with the records of the template that it leaves.
+    pub patched: HashMap<String, (Records, Duration)>,
     /// The writes that mark a member as surplus or remove that mark, by the member's UID. The flag
     /// says whether the member is surplus after the write.
     pub surplus: HashMap<String, (bool, Duration)>,
@@ -54,8 +55,8 @@ impl Expected {
             let name = member.metadata.name.as_deref().unwrap_or_default();
             let uid = member.metadata.uid.as_deref().unwrap_or_default();
             self.created.remove(name);
-            if let Some((template, _)) = self.patched.get(uid)
-                && member.annotations().get(names::ANNOTATION_APPLIED_TEMPLATE) == Some(template)
+            if let Some((records, _)) = self.patched.get(uid)
+                && Records::of(member) == *records
             {
                 self.patched.remove(uid);
             }
@@ -100,11 +101,11 @@ impl Expectations {
         &self,
         pool: &ProxyPool,
         uid: &str,
-        last_applied: &str,
+        records: Records,
         elapsed: Duration,
     ) {
         self.edit(pool, |expected| {
-            let patched = (last_applied.to_owned(), elapsed + TIMEOUT);
+            let patched = (records, elapsed + TIMEOUT);
             expected.patched.insert(uid.to_owned(), patched);
         });
     }

@@ -26,6 +26,8 @@ pub(super) struct Headroom {
     pub exceeded: bool,
     /// `limits.pricePerHour`.
     pub price_limit: Option<Price>,
+    /// If the pool has stopped buying machines, the placement in which the limits allow a single trial.
+    pub trial_placement: Option<usize>,
 }
 
 /// What keeps a pool from having more members.
@@ -64,6 +66,7 @@ pub(super) fn compute_headroom(
             limited_by: Some(LimitedBy::PausedPlacements),
             exceeded: false,
             price_limit,
+            trial_placement: None,
         };
     }
     let mut headroom = Headroom {
@@ -72,6 +75,7 @@ pub(super) fn compute_headroom(
         limited_by: None,
         exceeded: false,
         price_limit,
+        trial_placement: None,
     };
     if let (Some(limit), Some(text)) = (price_limit, price_per_hour) {
         let spent = total_price(placements, prices, expected);
@@ -88,6 +92,8 @@ pub(super) fn compute_headroom(
 impl Headroom {
     /// Allows no further member, because the pool has stopped buying machines.
     pub(super) fn stop_for_failed_boots(&mut self) {
+        let first = self.placements.first().filter(|_| self.members > 0);
+        self.trial_placement = first.map(|(index, _affordable)| *index);
         self.members = 0;
         self.placements.clear();
         self.limited_by = Some(LimitedBy::FailedBoots);

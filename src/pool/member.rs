@@ -27,6 +27,7 @@ pub(crate) use self::naming::pool_in_name;
 use super::template::{Difference, MemberPatch, Template};
 use super::{paid_time, requests};
 use crate::brakes::failed_boots;
+use crate::instance_facts::{keeps_served_machine, may_have_served};
 use crate::placement;
 use crate::placement::prices::{self, Price};
 use crate::proxy::has_lost_finalizer;
@@ -88,6 +89,8 @@ pub(super) struct Member {
     /// The resourceVersion of this state.
     pub version: Option<String>,
     pub created: Timestamp,
+    /// When it got its latest machine, and so its address. If that is unknown, this is `created`.
+    pub machine_created: Timestamp,
     pub readiness: Readiness,
     /// It has been Ready for `minReadySeconds`.
     pub available: bool,
@@ -103,7 +106,7 @@ pub(super) struct Member {
     /// includes temporary causes, such as a quota.
     pub obstacle: Option<String>,
     pub price: Price,
-    /// The end of the hour that is paid for its machine, if the pool has `usePaidTime`.
+    /// The end of the hour that is paid for its machine, if the pool uses paid time.
     pub paid_until: Option<Timestamp>,
     /// A PUT has removed its finalizer. Until that is back, a deletion would leave its instance behind.
     pub has_lost_finalizer: bool,
@@ -130,6 +133,10 @@ pub(super) struct Member {
     pub relocatable: bool,
     /// It waits for a machine, or for the first passed probe of one.
     pub is_booting: bool,
+    /// Its latest machine has passed a probe, even if that machine is gone.
+    pub has_served: bool,
+    /// That machine still exists, so only evidence against it may cost its address.
+    pub keeps_served_machine: bool,
     /// When its machine was created, if that has passed no probe in time and the member may move.
     pub failed_boot: Option<Timestamp>,
     /// The time until this state changes without an event.
@@ -141,7 +148,7 @@ impl Member {
     /// the member has an old template.
     pub(super) fn new(
         pool: &ProxyPool,
-        template: &Template,
+        template: &Template<'_>,
         proxy: &Proxy,
         template_changed: Timestamp,
         now: Timestamp,
@@ -194,6 +201,7 @@ impl Member {
             name: proxy.name_any(),
             version: proxy.resource_version(),
             created,
+            machine_created: proxy.boot().map_or(created, |boot| boot.since.0),
             readiness,
             available: until_available == Some(Duration::ZERO),
             obstacle: obstacle(proxy, failure.is_some(), now),
@@ -216,6 +224,8 @@ impl Member {
             stock_remedy: placement::stock_message(proxy).map(str::to_owned),
             relocatable: placement::is_relocatable(proxy, now),
             is_booting: is_booting(proxy),
+            has_served: may_have_served(proxy),
+            keeps_served_machine: keeps_served_machine(proxy),
             failed_boot: failed_boots::failed_since(proxy),
             next_change,
             uid,
@@ -225,6 +235,11 @@ impl Member {
     /// Whether a rolling update replaces it. A paused member stays, however outdated it is.
     pub(super) fn is_leaving(&self) -> bool {
         self.outdated.is_some() && !self.is_paused
+    }
+
+    /// Whether it fails, and has no address to lose.
+    pub(super) fn is_expendable(&self) -> bool {
+        self.failure.is_some() && !self.keeps_served_machine
     }
 
     /// Whether it could take the place of a new member: it is up to date, and the owner has not drained it.

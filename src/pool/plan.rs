@@ -145,6 +145,9 @@ pub(super) fn plan(state: &PoolState) -> Action {
     if !moved.is_empty() {
         return Action::Delete(DeletionReason::FailedBoot, moved); // row: failed boots
     }
+    if let Some(placement) = trials::place_for_trial(state, &rollout) {
+        return Action::Create(1, Some(placement)); // row: stopped, without a trial
+    }
     let patched = members_to_patch(state);
     if !patched.is_empty() {
         return Action::Patch(patched); // row: changed in place

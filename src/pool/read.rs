@@ -15,6 +15,7 @@ use kube::runtime::reflector::{ObjectRef, Store};
 
 use super::context::Context;
 use super::expectations::{Expectations, Expected};
+use super::harmless_edits::HarmlessEdits;
 use super::list;
 use super::list::secrets::{ListData, Unreadable};
 use super::membership;
@@ -37,6 +38,8 @@ pub(super) struct Observed {
     pub newly_exhausted: Vec<String>,
     /// What the pool knows about machines that pass no probe, if it has had any.
     pub trials: Option<Trials>,
+    /// The members that keep their machines after an edit of the template. The caller sets this.
+    pub edits: HarmlessEdits,
     /// The pool's list of proxies, if it has one. The caller sets this from [`read_list`].
     pub list: Option<Result<ListData, Unreadable>>,
     /// The names of all Proxies in the namespace. It is empty for a pool without a list.
@@ -126,6 +129,7 @@ pub(super) fn read(
         newly_exhausted,
         trials,
         proxies,
+        edits: HarmlessEdits::default(),
         list: None,
         taken_names,
         max_replicas_for_cooldowns: None,

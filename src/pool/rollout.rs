@@ -39,7 +39,7 @@ pub(super) enum Step {
     Delete(usize),
     /// Wait until new members are available, or deleted ones are gone.
     Wait,
-    /// Stop, because new members fail.
+    /// Stop, because new members fail or a Secret of the template cannot be used.
     Halt,
 }
 
@@ -181,7 +181,7 @@ impl Rollout {
         if are_all_placements_closed(state) {
             return Step::Wait;
         }
-        if !self.failures.is_empty() {
+        if !self.failures.is_empty() || state.template_problem.is_some() {
             return Step::Halt;
         }
         if self.is_blocked_by_limit(state) {
@@ -371,13 +371,13 @@ pub(super) fn failing_successors(state: &PoolState) -> Vec<&Member> {
         .iter()
         .filter_map(|it| it.outdated)
         .any(|it| matches!(it, Outdated::Drifted(_) | Outdated::Requested(_)));
-    successors.retain(|it| may_relocate && it.failure.is_some());
+    successors.retain(|it| may_relocate && it.is_expendable());
     successors
 }
 
 /// How many members the pool's strategy replaces at a time.
 pub(super) fn width(pool: &ProxyPool) -> usize {
-    let replicas = usize::try_from(pool.spec.replicas).unwrap_or_default();
+    let replicas = usize::try_from(pool.replicas()).unwrap_or_default();
     let surge = resolve(&pool.spec.strategy.max_surge, replicas, Rounding::Up);
     let unavailable = resolve(
         &pool.spec.strategy.max_unavailable,

@@ -19,9 +19,9 @@ use super::lease_counts::LeaseCounts;
 use super::limits::{self, Headroom};
 use super::list::members::ListState;
 use super::member::{self, Member};
-use super::paid_time::EarlyDeletion;
 use super::plan::batch_size;
 use super::read::Observed;
+use super::replicas;
 use super::requests;
 use super::spread::Spread;
 use super::surplus::SurplusMember;
@@ -71,9 +71,11 @@ pub(super) struct PoolState {
     pub unpriced: usize,
     /// What the members cost together, if there are prices.
     pub price_per_hour: Option<String>,
-    /// The latest deletion that has wasted most of a paid hour.
-    pub early_deletion: Option<EarlyDeletion>,
+    /// Why it is unknown whether the old members need other machines.
+    pub template_problem: Option<String>,
     pub strategy: PoolStrategy,
+    /// The pool has `maxAgeSeconds`, so its owner prefers new addresses to old ones.
+    pub has_max_age: bool,
     /// The rollout has found no capacity for a surge, so it deletes members before it creates
     /// others.
     pub delete_first: bool,
@@ -93,17 +95,18 @@ impl PoolState {
             placements,
             newly_exhausted: _,
             trials,
+            edits,
             list,
             taken_names,
             max_replicas_for_cooldowns,
         } = observed;
-        let template = Template::of(pool);
+        let template = Template::of(pool).with_harmless_edits(edits);
         let mut undeleted = undeleted_members(pool, &template, observed, now);
         // Surplus members are adopted too, so this comes before they are taken out.
         let ownerless = ownerless_members(&undeleted);
         let surplus = take_surplus(pool, &mut undeleted, expected, now);
 
-        let mut replicas = usize::try_from(pool.spec.replicas).unwrap_or_default();
+        let mut replicas = replicas::wanted(pool, undeleted.len() + expected.created.len());
         let mut list_state = None;
         let members: Vec<Member> = if let Some(list) = list {
             let (compared, staying) = ListState::new(pool, list, undeleted, taken_names, expected);
@@ -125,7 +128,6 @@ impl PoolState {
         if trials.as_ref().is_some_and(|it| it.record.stopped) {
             headroom.stop_for_failed_boots();
         }
-        let early_deletion = EarlyDeletion::latest(pool, proxies, now);
         Self {
             replicas,
             list: list_state,
@@ -149,13 +151,14 @@ impl PoolState {
             trials: trials.clone(),
             spread: Spread::of(pool),
             strategy: pool.spec.strategy.clone(),
+            has_max_age: pool.spec.max_age_seconds.is_some(),
             delete_first: pool
                 .status
                 .as_ref()
                 .is_some_and(|status| status.delete_first),
             lease_counts: LeaseCounts::NotRead,
-            next_change: next_change(&members, &surplus, placements, early_deletion.as_ref(), now),
-            early_deletion,
+            next_change: next_change(&members, &surplus, placements),
+            template_problem: edits.problem.clone(),
             surplus,
             members,
         }
@@ -209,7 +212,7 @@ impl PoolState {
 /// does not show yet count as done.
 fn undeleted_members(
     pool: &ProxyPool,
-    template: &Template,
+    template: &Template<'_>,
     observed: &Observed,
     now: Timestamp,
 ) -> Vec<(Arc<Proxy>, Member)> {
@@ -268,15 +271,13 @@ fn next_change(
     members: &[Member],
     surplus: &[SurplusMember],
     placements: &[PlacementState],
-    early_deletion: Option<&EarlyDeletion>,
-    now: Timestamp,
 ) -> Option<Duration> {
-    let avoids_placement = placements.iter().any(|it| it.exhausted);
+    let avoids_placement =
+        placements.iter().any(|it| it.exhausted) || members.iter().any(|it| it.relocatable);
     let waits = [
         members.iter().filter_map(|member| member.next_change).min(),
         surplus.iter().map(SurplusMember::next_check).min(),
         avoids_placement.then_some(PLACEMENT_RECHECK),
-        early_deletion.map(|it| it.time_left(now)),
     ];
     waits.into_iter().flatten().min()
 }
@@ -284,7 +285,7 @@ fn next_change(
 /// Counts the outdated members whose deletion waits because they are paused.
 fn count_outdated_paused_terminating(
     pool: &ProxyPool,
-    template: &Template,
+    template: &Template<'_>,
     members: &[Arc<Proxy>],
     now: Timestamp,
 ) -> usize {

@@ -22,7 +22,6 @@ use super::member::{Member, Readiness};
 use super::obstacles::{
     compute_overdue_passwords, compute_paused, describe_wait, withheld_by_pause,
 };
-use super::paid_time;
 use super::placement_status::compute_placements_met;
 use super::plan::{Action, plan};
 use super::progress::compute_progress;
@@ -30,7 +29,7 @@ use super::requests::compute_requests_valid;
 use super::rollout::Rollout;
 use super::state::PoolState;
 use super::surplus::compute_shrinking;
-use super::trials::compute_stopped;
+use super::trials::{compute_stopped, describe_avoided};
 use crate::references;
 
 /// How many failing members a condition describes.
@@ -98,7 +97,8 @@ fn compute_conditions(
     for (type_, update) in updates {
         set_or_remove(&mut conditions, type_, update);
     }
-    paid_time::set_condition(&mut conditions, state.early_deletion.as_ref(), generation);
+    // Releases up to 0.8.0 have stored this condition.
+    c::remove(&mut conditions, "PaidTimeUsed");
     // While there are surplus members, the stored condition stays unless there is a newer one.
     if state.surplus.is_empty() {
         c::remove(&mut conditions, c::SHRINKING);
@@ -289,6 +289,12 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
         return condition(true, c::REASON_ROLLOUT_COMPLETE, message);
     }
     let progress = format!("{updated} of {} updated", members_are(updated + outdated));
+    if let Some(problem) = &state.template_problem {
+        let message = format!(
+            "{progress}. The pool replaces no member until it can tell whether the template asks for other machines: {problem}"
+        );
+        return condition(false, c::REASON_ROLLOUT_HALTED, message);
+    }
     if (rollout.outdated > 0 || *delete_first) && !failures.is_empty() {
         let message = describe_halt(&progress, failures);
         return condition(false, c::REASON_ROLLOUT_HALTED, message);
@@ -414,6 +420,11 @@ fn limited(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
             rollout.desired,
             count(replicas, "member")
         )
+    };
+    // The limit might pay for more members in a placement that the pool avoids.
+    let message = match describe_avoided(state) {
+        Some(avoided) => format!("{message}; {avoided}"),
+        None => message,
     };
     Some(ConditionUpdate::new(c::WITHHELD, true, reason, message))
 }

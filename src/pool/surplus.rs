@@ -2,8 +2,8 @@
 //!
 //! A pool that shrinks marks members as *surplus* instead of deleting them, because a deletion cannot be taken back and
 //! ends leases after `drainTimeoutSeconds`. The mark is an annotation, so it outlasts a restart of the operator. A surplus
-//! member gets no new leases. The pool deletes it when it is idle, or uses it again if it grows first. With `usePaidTime`, an
-//! idle one also stays while it is paid for.
+//! member gets no new leases. The pool deletes it when it is idle, or uses it again if it grows first. Unless `usePaidTime` is
+//! false, an idle one also stays while it is paid for.
 //!
 //! A *rollout* is a rolling update, which replaces *outdated* members. Each comment `row:` names a
 //! row of the action table in docs/contributing/architecture.md. Begin with [`plan_surplus`].
@@ -212,6 +212,8 @@ struct ReuseOrder {
     is_outdated: bool,
     /// The position of the member's zone or machine type in the pool's order of preference.
     placement_position: usize,
+    /// The oldest address comes back first, as it has left last. It is `None` with `maxAgeSeconds`.
+    machine_created: Option<Timestamp>,
     paid_until: Reverse<Option<Timestamp>>,
     /// The member that has been surplus longest has the nearest deadline.
     surplus_for: Reverse<Option<Duration>>,
@@ -227,6 +229,7 @@ fn rank_for_reuse(state: &PoolState) -> Vec<&SurplusMember> {
         is_unusable: !surplus.is_usable,
         is_outdated: surplus.member.outdated.is_some(),
         placement_position: state.preference(&surplus.member),
+        machine_created: (!state.has_max_age).then_some(surplus.member.machine_created),
         paid_until: Reverse(surplus.member.paid_until),
         surplus_for: Reverse(surplus.age),
         name: surplus.member.name.clone(),
@@ -250,14 +253,14 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
     }
     let present = state.members.len() + state.expected;
     let missing = state.replicas.saturating_sub(present);
-    // The number of members that could be replaced now: by the rollout, or because they fail or have no machine.
+    // The number of members that could be replaced now: by the rollout, or because they have no machine or one that has never worked.
     let substitutes = match rollout.step {
         Step::Create(surge) => surge,
         Step::Complete | Step::Delete(_) | Step::Wait | Step::Halt => state
             .members
             .iter()
             .filter(|member| !member.is_paused)
-            .filter(|it| it.failure.is_some() || it.readiness == Readiness::NeverProvisioned)
+            .filter(|it| it.is_expendable() || it.readiness == Readiness::NeverProvisioned)
             .count(),
     };
     let mut reused = Vec::new();

@@ -18,7 +18,7 @@ use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::names::{ANNOTATION_SURPLUS_DEADLINE, ANNOTATION_SURPLUS_SINCE};
 use crawl_api::pool::{PoolLimits, ProxyPool, ProxyPoolStatus};
 use crawl_api::progress::RECONCILING;
-use crawl_api::proxy::{Billing, Phase, Proxy, WholeHours};
+use crawl_api::proxy::{Billing, Boot, BootState, Phase, Proxy, WholeHours};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use proptest::prelude::*;
@@ -78,10 +78,9 @@ impl World {
         world
     }
 
-    /// A pool with `usePaidTime`, at a cloud that bills each started hour.
+    /// A pool at a cloud that bills each started hour.
     fn with_paid_time(replicas: i32) -> Self {
         let mut world = Self::new(&[]);
-        world.pool.spec.use_paid_time = true;
         world.whole_hours = Some(WholeHours::Every);
         world.scale(replicas);
         world
@@ -124,7 +123,7 @@ impl World {
     }
 
     fn scale(&mut self, replicas: i32) {
-        self.pool.spec.replicas = replicas;
+        self.pool.spec.replicas = Some(replicas);
         self.settle();
     }
 
@@ -281,7 +280,7 @@ fn a_pool_that_grows_again_uses_its_surplus_members_even_at_its_limit() {
     world.change("m0", |proxy| proxy.spec.cordoned = true);
     world.scale(0);
     assert_eq!(world.members(), "(m0) (m1) (m2)");
-    world.pool.spec.replicas = 2;
+    world.pool.spec.replicas = Some(2);
     assert!(c::find(&world.status().conditions, c::WITHHELD).is_none());
     world.settle();
     assert_eq!(world.members(), "(m0) m1 m2", "the cordoned one is last");
@@ -351,12 +350,14 @@ fn a_deadline_is_announced_five_minutes_ahead_and_can_be_taken_back() {
     assert_eq!(world.revoked, [DeletionReason::Overdue]);
 }
 
-/// m0 has fewer leases, so it becomes surplus. When m1 fails, the two swap their roles.
+/// m0 has fewer leases, so it becomes surplus. When the next machine of m1 fails, the two swap their roles.
 #[test]
-fn a_surplus_member_takes_the_place_of_one_that_fails() {
+fn a_surplus_member_takes_the_place_of_one_whose_machine_has_never_worked() {
     let mut world = World::new(&[1, 2]);
     world.scale(1);
     world.set_healthy("m1", false);
+    let boot = Boot::new(c::api_time(at(0)), BootState::Failed);
+    world.change("m1", |it| it.status.as_mut().unwrap().boot = Some(boot));
     world.settle();
     assert_eq!(world.members(), "m0 (m1)");
 }
@@ -413,10 +414,10 @@ fn a_pass_over_an_outdated_cache_marks_no_second_member_and_deletes_no_reused_on
         state.lease_counts = LeaseCounts::NoLeaseApi;
         plan(&state)
     };
-    world.pool.spec.replicas = 1;
+    world.pool.spec.replicas = Some(1);
     assert_eq!(plan_after(&world, true), Action::Nothing);
     world.annotate("m0", ANNOTATION_SURPLUS_SINCE, Some(at(0).to_string()));
-    world.pool.spec.replicas = 2;
+    world.pool.spec.replicas = Some(2);
     assert_eq!(plan_after(&world, false), Action::Nothing);
 }
 
@@ -472,7 +473,7 @@ fn a_pool_grows_for_cooldowns_only_while_an_autoscaler_can_add_members_for_them(
 fn apply_random_event(world: &mut World, kind: i32, number: u8) {
     let member = world.proxies.keys().cycle().nth(number.into()).cloned();
     match (kind, member) {
-        (0 | 1, _) => world.pool.spec.replicas = number.into(),
+        (0 | 1, _) => world.pool.spec.replicas = Some(number.into()),
         (2, _) => world.api_lags = !world.api_lags,
         (3, _) => world.api_is_down = !world.api_is_down,
         (4 | 5, Some(name)) if world.grants(&name) => {
@@ -503,7 +504,7 @@ proptest! {
             let members_before = world.proxies.len();
             apply_random_event(&mut world, kind, number);
             world.wait(1_000);
-            let replicas = usize::try_from(world.pool.spec.replicas).unwrap();
+            let replicas = usize::try_from(world.pool.replicas()).unwrap();
             prop_assert_eq!(&world.revoked, &[]);
             prop_assert_eq!(world.state().members.len(), replicas);
             prop_assert_eq!(world.created - created_before, replicas.saturating_sub(members_before));
@@ -538,12 +539,12 @@ fn an_idle_member_stays_until_shortly_before_its_paid_hour_ends() {
 }
 
 #[test]
-fn the_member_with_the_least_paid_time_goes_first_and_comes_back_last() {
+fn the_newest_member_goes_first_and_comes_back_last_whatever_its_paid_time() {
     let mut world = World::with_paid_time(1);
-    world.wait(50 * MINUTE);
+    world.wait(30 * MINUTE);
     world.scale(2);
-    // The older member has just begun its second hour, and the younger one has 45 minutes left.
-    world.wait(15 * MINUTE);
+    // The older member has 20 paid minutes left, and the younger one 50.
+    world.wait(10 * MINUTE);
     world.scale(1);
     assert_eq!(world.members(), "m0 (m1)");
     world.scale(0);
@@ -552,9 +553,20 @@ fn the_member_with_the_least_paid_time_goes_first_and_comes_back_last() {
 }
 
 #[test]
+fn a_paid_member_does_not_push_out_a_machine_that_has_served_and_fails_for_a_moment() {
+    let mut world = World::with_paid_time(1);
+    world.wait(MINUTE);
+    world.scale(2);
+    world.scale(1);
+    world.set_healthy("m0", false);
+    world.settle();
+    assert_eq!(world.members(), "m0 (m1)");
+}
+
+#[test]
 fn paid_time_keeps_no_member_that_the_pool_could_not_use_again() {
     let changes: [fn(&mut World); 6] = [
-        |world| world.pool.spec.use_paid_time = false,
+        |world| world.pool.spec.use_paid_time = Some(false),
         |world| world.pool.spec.template.spec.port += 1,
         |world| world.set_healthy("m0", false),
         |world| world.change("m0", |proxy| proxy.spec.drain = true),
@@ -595,38 +607,6 @@ fn a_timeout_ends_the_leases_of_a_paid_member_and_keeps_its_machine() {
     world.scale(1);
     assert_eq!(world.members(), "m0");
     assert_eq!(world.proxies["m0"].surplus_deadline(), None);
-}
-
-/// A deletion is early if the machine has run for less than half of its paid hour, so 7 minutes
-/// count and 45 do not. `deleted_after` returns a pool without `usePaidTime`, whose status has seen
-/// the deletion and whose member is gone.
-#[test]
-fn an_early_deletion_is_shown_for_a_day_or_until_the_pool_uses_paid_time() {
-    let shown = |world: &World| c::find(&world.status().conditions, c::PAID_TIME_USED).cloned();
-    let deleted_after = |minutes| {
-        let mut world = World::with_paid_time(1);
-        world.wait(minutes * MINUTE);
-        world.scale(0);
-        world.pool.spec.use_paid_time = false;
-        let now = c::api_time(at(world.second));
-        world.change("m0", |proxy| proxy.metadata.deletion_timestamp = Some(now));
-        world.pool.status = Some(world.status());
-        world.proxies.clear();
-        world
-    };
-    assert_eq!(shown(&deleted_after(45)), None);
-
-    let mut world = deleted_after(7);
-    world.second += 23 * 60 * MINUTE;
-    let message = shown(&world).unwrap().message;
-    assert!(message.contains("deleted m0 after 7 minutes"), "{message}");
-    assert_eq!(world.state().next_change, Some(Duration::from_hours(1)));
-    world.second += 60 * MINUTE;
-    assert_eq!(shown(&world), None);
-
-    let mut world = deleted_after(7);
-    world.pool.spec.use_paid_time = true;
-    assert_eq!(shown(&world), None);
 }
 
 /// The owner asks to replace m1, and the limit allows no third machine. The surplus m0 can take its

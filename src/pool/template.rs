@@ -3,20 +3,23 @@
 //!
 //! Each member records its template in two annotations. One has a hash of the fields that need
 //! another instance if they change. The other has all remaining fields as JSON, so that a change of
-//! these can be patched into the member.
+//! these can be patched into the member. So can a [harmless edit](super::harmless_edits) of the former.
+
+use std::collections::HashMap;
 
 use crawl_api::names;
 use crawl_api::pool::{PoolPlacement, ProxyPool};
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{Proxy, ProxySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 use serde_json::{Map, Value, json};
 
+use super::harmless_edits::HarmlessEdits;
 use super::last_applied;
 use crate::spec_hash::{self, Drift};
 
 /// A pool's template, in the forms in which members record it.
-pub(super) struct Template {
+pub(super) struct Template<'a> {
     /// The name of the pool.
     pool: String,
     /// The hash of the fields that need another instance, for [`names::ANNOTATION_TEMPLATE_HASH`].
@@ -25,6 +28,22 @@ pub(super) struct Template {
     mutable: Value,
     /// `mutable` as JSON text, for [`names::ANNOTATION_APPLIED_TEMPLATE`].
     last_applied: String,
+    /// [`HarmlessEdits::specs`].
+    harmless_edits: Option<&'a HashMap<String, ProxySpec>>,
+}
+
+/// The values of the two annotations by which a member records its template.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Records([Option<String>; 2]);
+
+impl Records {
+    pub(super) fn of(member: &Proxy) -> Self {
+        let keys = [
+            names::ANNOTATION_TEMPLATE_HASH,
+            names::ANNOTATION_APPLIED_TEMPLATE,
+        ];
+        Self(keys.map(|key| member.annotations().get(key).cloned()))
+    }
 }
 
 /// A change of a member.
@@ -32,8 +51,8 @@ pub(super) struct Template {
 pub(super) struct MemberPatch {
     /// A merge patch (RFC 7386).
     pub patch: Value,
-    /// [`names::ANNOTATION_APPLIED_TEMPLATE`] after the patch.
-    pub last_applied: String,
+    /// What the member records after the patch.
+    pub records: Records,
     /// Whether it writes only missing labels and annotations. They are missing if somebody removed
     /// them or an older release created the member.
     pub only_restores_metadata: bool,
@@ -47,16 +66,22 @@ pub(super) struct Difference {
     pub patch: Option<MemberPatch>,
 }
 
-impl Template {
+impl<'a> Template<'a> {
     pub(super) fn of(pool: &ProxyPool) -> Self {
-        let template = &pool.spec.template;
-        let mutable = last_applied::mutable_fields(template);
+        let template = pool.member_template();
+        let mutable = last_applied::mutable_fields(&template);
         Self {
             pool: pool.name_any(),
             revision: spec_hash::of_template(&template.spec),
             last_applied: mutable.to_string(),
             mutable,
+            harmless_edits: None,
         }
+    }
+
+    pub(super) fn with_harmless_edits(mut self, edits: &'a HarmlessEdits) -> Self {
+        self.harmless_edits = Some(&edits.specs);
+        self
     }
 
     /// The annotations by which a member records the template.
@@ -73,19 +98,51 @@ impl Template {
         ]
     }
 
+    fn records(&self) -> Records {
+        Records(self.annotations().map(|(_, value)| Some(value)))
+    }
+
     /// Finds out what a member needs to match the template. `placement` is the entry of the pool's
     /// `placements` that the member is in.
     pub(super) fn compare(&self, member: &Proxy, placement: Option<&PoolPlacement>) -> Difference {
         let annotation = |key: &str| member.annotations().get(key).map(String::as_str);
         let drift = spec_hash::compare(annotation(names::ANNOTATION_TEMPLATE_HASH), &self.revision);
+        let last_applied = annotation(names::ANNOTATION_APPLIED_TEMPLATE);
+        let new_spec = self
+            .harmless_edits
+            .and_then(|specs| specs.get(member.metadata.uid.as_ref()?));
         let patch = match drift {
-            Drift::Changed => None,
+            Drift::Changed => new_spec.map(|spec| self.keep_machine(member, spec, last_applied)),
             Drift::Unknown => Some(self.restore_record()),
-            Drift::Same => self.update(annotation(names::ANNOTATION_APPLIED_TEMPLATE)),
+            Drift::Same => self.update(last_applied),
         };
         Difference {
-            replace: matches!(drift, Drift::Changed),
+            replace: drift == Drift::Changed && new_spec.is_none(),
             patch: self.with_own_metadata(member, placement, patch),
+        }
+    }
+
+    /// A patch for a harmless edit, which gives a member the cloud-init and the `auth` of `new_spec`.
+    fn keep_machine(
+        &self,
+        member: &Proxy,
+        new_spec: &ProxySpec,
+        last_applied: Option<&str>,
+    ) -> MemberPatch {
+        let mut patch = self.update(last_applied).map_or(json!({}), |it| it.patch);
+        let old_spec = &member.spec;
+        patch["spec"]["cloudInit"] =
+            overwrite(&json!(old_spec.cloud_init), json!(new_spec.cloud_init));
+        patch["spec"]["auth"] = overwrite(&json!(old_spec.auth), json!(new_spec.auth));
+        let annotations = &mut patch["metadata"]["annotations"];
+        annotations[names::ANNOTATION_TEMPLATE_HASH] = json!(self.revision);
+        // Otherwise the member would count as edited by its owner, and might replace its own machine.
+        annotations[names::ANNOTATION_INSTANCE_FIELDS_HASH] =
+            json!(spec_hash::of_template(new_spec));
+        MemberPatch {
+            patch,
+            records: self.records(),
+            only_restores_metadata: false,
         }
     }
 
@@ -103,7 +160,7 @@ impl Template {
         patch["metadata"]["annotations"][key] = json!(self.last_applied);
         Some(MemberPatch {
             patch,
-            last_applied: self.last_applied.clone(),
+            records: self.records(),
             only_restores_metadata: false,
         })
     }
@@ -117,7 +174,7 @@ impl Template {
             .collect();
         MemberPatch {
             patch: json!({"metadata": {"annotations": annotations}}),
-            last_applied: self.last_applied.clone(),
+            records: self.records(),
             only_restores_metadata: true,
         }
     }
@@ -142,13 +199,10 @@ impl Template {
         if !lacks_label && !has_wrong_price && non_blocking_owner.is_none() {
             return patch;
         }
-        let mut patch = patch.unwrap_or_else(|| {
-            let last_applied = member.annotations().get(names::ANNOTATION_APPLIED_TEMPLATE);
-            MemberPatch {
-                patch: json!({}),
-                last_applied: last_applied.cloned().unwrap_or_default(),
-                only_restores_metadata: true,
-            }
+        let mut patch = patch.unwrap_or_else(|| MemberPatch {
+            patch: json!({}),
+            records: Records::of(member),
+            only_restores_metadata: true,
         });
         let metadata = &mut patch.patch["metadata"];
         if lacks_label {
@@ -170,6 +224,16 @@ impl Template {
         }
         Some(patch)
     }
+}
+
+/// The merge patch that turns the object `old` into `new`, which may be null.
+fn overwrite(old: &Value, mut new: Value) -> Value {
+    if let (Some(old), Some(new)) = (old.as_object(), new.as_object_mut()) {
+        for key in old.keys() {
+            new.entry(key).or_insert(Value::Null);
+        }
+    }
+    new
 }
 
 /// The ownerReference of a member. With a deletion in the foreground, the pool exists until its last member is gone.

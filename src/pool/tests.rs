@@ -10,7 +10,7 @@ use std::time::Duration;
 use crawl_api::conditions::{self, ConditionUpdate};
 use crawl_api::names;
 use crawl_api::pool::{PoolPlacement, ProxyPool, ProxyPoolSpec, ProxyTemplate, TemplateMetadata};
-use crawl_api::proxy::{InstanceFailure, Phase, Proxy, ProxySpec, ProxyStatus};
+use crawl_api::proxy::{Boot, BootState, InstanceFailure, Phase, Proxy, ProxySpec, ProxyStatus};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
@@ -54,7 +54,7 @@ pub(crate) fn pool(replicas: i32) -> ProxyPool {
     let mut pool = ProxyPool::new(
         "eu",
         ProxyPoolSpec {
-            replicas,
+            replicas: Some(replicas),
             ..ProxyPoolSpec::of(ProxyTemplate {
                 metadata,
                 spec: ProxySpec::managed("local"),
@@ -123,7 +123,7 @@ pub(super) fn state_at(
     PoolState::new(pool, &observed, now)
 }
 
-pub(super) fn cache(proxies: &[Proxy]) -> Store<Proxy> {
+pub(crate) fn cache(proxies: &[Proxy]) -> Store<Proxy> {
     let (reader, mut writer) = reflector::store();
     for proxy in proxies {
         writer.apply_watcher_event(&watcher::Event::Apply(proxy.clone()));
@@ -182,7 +182,7 @@ fn only_proxies_that_the_pool_controls_and_that_are_not_being_deleted_are_member
 }
 
 #[test]
-fn the_least_useful_members_go_first_and_then_the_oldest() {
+fn the_least_useful_members_go_first_and_then_the_newest() {
     let proxies = [
         provisioned(member("ready-old", 1), Phase::Ready),
         provisioned(member("ready-new", 9), Phase::Ready),
@@ -202,23 +202,39 @@ fn the_least_useful_members_go_first_and_then_the_oldest() {
         names(plan(&state))
     };
     let not_asked = LeaseCounts::NotRead;
-    let all = ["failed", "unhealthy", "ready-old", "ready-new"];
+    let all = ["failed", "unhealthy", "ready-new", "ready-old"];
     assert_eq!(order(0, &not_asked), all);
     assert_eq!(order(3, &not_asked), ["failed"]);
 
     // The choice between the two ready members depends on leases.
     let one = state_of(&pool(1), proxies, &none, 0);
     assert_eq!(plan(&one), Action::CountLeases);
-    let known = known_leases([("uid-ready-old".to_owned(), 1)]);
-    assert_eq!(order(1, &known), ["failed", "unhealthy", "ready-new"]);
-    let oldest = ["failed", "unhealthy", "ready-old"];
-    assert_eq!(order(1, &known_leases([])), oldest);
-    assert_eq!(order(1, &LeaseCounts::Unavailable), oldest);
+    let known = known_leases([("uid-ready-new".to_owned(), 1)]);
+    assert_eq!(order(1, &known), ["failed", "unhealthy", "ready-old"]);
+    let newest = ["failed", "unhealthy", "ready-new"];
+    assert_eq!(order(1, &known_leases([])), newest);
+    assert_eq!(order(1, &LeaseCounts::Unavailable), newest);
     let awaited = PoolState {
         lease_counts: LeaseCounts::Awaited("503".into()),
         ..one
     };
     assert_eq!(plan(&awaited), Action::AwaitLeases);
+}
+
+#[test]
+fn the_age_of_an_address_is_that_of_its_machine_and_max_age_reverses_the_order() {
+    let mut proxies = [("first", 1), ("repaired", 2), ("last", 3)]
+        .map(|(name, created)| provisioned(member(name, created), Phase::Ready));
+    let second_machine = Boot::new(Time(at(4)), BootState::Passed);
+    proxies[1].status.as_mut().unwrap().boot = Some(second_machine);
+    let order = |max_age_seconds| {
+        let mut pool = pool(0);
+        pool.spec.max_age_seconds = max_age_seconds;
+        let state = state_of(&pool, &proxies, &Expectations::default(), 0);
+        names(plan(&state))
+    };
+    assert_eq!(order(None), ["repaired", "last", "first"]);
+    assert_eq!(order(Some(3600)), ["first", "repaired", "last"]);
 }
 
 /// The members that an action deletes or marks as surplus.

@@ -2,9 +2,11 @@
 //! and describes that in the pool's status. It does no I/O.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::pool::PoolPlacement;
 
 use super::member::{Member, Readiness};
 use super::obstacles::first_few;
+use super::rollout::Rollout;
 use super::state::PoolState;
 use crate::brakes::failed_boots::has_failed;
 use crate::placement;
@@ -52,6 +54,18 @@ pub(super) fn members_to_move(state: &PoolState) -> Vec<Member> {
     oldest.cloned().into_iter().collect()
 }
 
+/// The placement in which a stopped pool adds one member, if it wants more and has only members that
+/// have served. Nothing else would show it that its Secret or its firewall is mended.
+pub(super) fn place_for_trial(state: &PoolState, rollout: &Rollout) -> Option<PoolPlacement> {
+    let index = state.headroom.trial_placement?;
+    let wants_member = state.members.len() < state.replicas || rollout.creatable(state) > 0;
+    let has_trial = state.expected > 0
+        || state
+            .live_members()
+            .any(|it| !it.has_served && !it.is_paused);
+    (wants_member && !has_trial).then(|| state.placements[index].placement.clone())
+}
+
 /// Names the placements that the pool avoids because of failed boots, and says how to end that.
 pub(super) fn describe_avoided(state: &PoolState) -> Option<String> {
     let avoided = state.placements.iter().filter(|it| it.has_failed_boots);
@@ -63,9 +77,10 @@ pub(super) fn describe_avoided(state: &PoolState) -> Option<String> {
 
 /// The condition `Withheld` of a pool that has stopped.
 pub(super) fn compute_stopped(state: &PoolState) -> Option<ConditionUpdate> {
-    let message = "new machines have failed to pass a probe in every placement, so the pool buys no more. Check that the \
-                   firewall admits the cluster and that cloud-init works, and then edit the pool or run kubectl px resume, \
-                   which replaces the machines that still fail";
+    let message = "new machines have failed to pass a probe in every placement, so the pool buys no more while it has one of them. \
+                   Check that the firewall admits the cluster and that cloud-init works. The pool continues when such a \
+                   machine passes a probe, when you edit the pool or its Secret, or when you run kubectl px resume, which \
+                   replaces the machines that still fail";
     let is_stopped = state.trials.as_ref()?.record.stopped;
     is_stopped.then(|| ConditionUpdate::new(c::WITHHELD, true, c::REASON_BOOTS_FAILING, message))
 }

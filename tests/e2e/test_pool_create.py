@@ -6,7 +6,6 @@ By default, an ordinary line has 20 slots, and a gateway has 1000.
 
 import json
 import re
-import shlex
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -126,7 +125,7 @@ def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop
         assert meter.connections == 6
         # The three largest connections are the probes.
         probe_bytes = sum(size for _, size in meter.counts.most_common(3))
-        bytes_a_day = probe_bytes * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
+        bytes_a_day = probe_bytes * DAY_SECONDS / 7200
         for text in output, px("doctor", "paid"), px("top"), px("top", "--by=site,pool"):
             assert estimated_bytes(text, "paid") == pytest.approx(bytes_a_day, rel=0.05)
             assert "which costs 0.004" in text
@@ -135,18 +134,22 @@ def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop
 
 
 @pytest.mark.group("more-crawls")
-def test_an_existing_pool_keeps_its_interval_until_the_advice_is_followed(web: Web) -> None:
-    """A new pool with a price gets rare probes, but adding a price to an old pool must not change its interval.
+def test_a_price_makes_the_probes_of_an_existing_pool_rare_until_it_is_removed(web: Web) -> None:
+    def intervals() -> set[str]:
+        members = ("proxies", "-l", "crawl.example.com/pool=older")
+        return set(kubectl("get", *members, "-o", "jsonpath={..healthyIntervalSeconds}").split())
 
-    Doctor prints a command that does so, from every 30 seconds to every two hours.
-    """
+    def set_price(price: str | None) -> None:
+        kubectl("patch", "proxypool", "older", "--type=merge", "-p", json.dumps({"spec": {"pricePerGB": price}}))
+
     with created_pool("older", web.rotating):
-        before = estimated_bytes(create_pool("older", web.rotating, "--price-per-gb=4"), "older")
-        assert "healthyIntervalSeconds" not in template("older")["healthCheck"]
         wait_for_slots("older", 20)
-        (command,) = re.findall("kubectl (patch .*)", px("doctor", "older"))
-        kubectl(*shlex.split(command))
-        wait_for("a lower estimate", lambda: estimated_bytes(px("doctor", "older"), "older") < before / 100)
+        assert not intervals()
+        set_price("4.00")
+        wait_for("rare probes", lambda: intervals() == {"7200"})
+        assert "kubectl patch" not in px("doctor", "older")
+        set_price(None)
+        wait_for("the usual probes", lambda: not intervals())
 
 
 @pytest.mark.group("more-crawls")

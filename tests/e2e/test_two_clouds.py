@@ -121,7 +121,7 @@ def follow_until_upgrade(cluster: OwnCluster, steps: list[str]) -> list[str]:
 
 
 def prepare_pool(cluster: OwnCluster, remaining: list[str]) -> None:
-    """Stores the template and writes pool.yaml. This leaves out the last step, which applies it and waits."""
+    """Writes pool.yaml. This leaves out the last step, which applies it and waits."""
     for step in remaining[:-1]:
         cluster.run(step)
 
@@ -312,7 +312,7 @@ spec:
 """
 
 
-def test_a_pool_that_follows_short_crawls_buys_one_machine_once_it_takes_the_doctors_advice(tmp_path: Path) -> None:
+def test_a_pool_that_follows_short_crawls_buys_one_machine(tmp_path: Path) -> None:
     with own_cluster(tmp_path) as cluster, fake_cloud() as hetzner:
 
         def crawl() -> None:
@@ -334,17 +334,13 @@ def test_a_pool_that_follows_short_crawls_buys_one_machine_once_it_takes_the_doc
             prepare_pool(cluster, remaining)
             pool = yaml.safe_load((tmp_path / "pool.yaml").read_text())
             pool["spec"]["replicas"] = 0
-            del pool["spec"]["usePaidTime"]
             (tmp_path / "pool.yaml").write_text(f"{json.dumps(pool)}\n---{AUTOSCALER}")
             cluster.run("kubectl apply -f pool.yaml")
 
             crawl()
-            cluster.run(advice("kubectl patch proxypool eu .*usePaidTime.*"))
-            crawl()
             advice("eu shrinks.* is paid until")
-            assert bought_machines() == 2
             crawl()
-            assert bought_machines() == 2
+            assert bought_machines() == 1
 
 
 def test_the_operator_and_the_doctor_warn_of_one_file_for_two_clouds(

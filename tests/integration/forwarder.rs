@@ -41,7 +41,7 @@ async fn the_commands_of_the_page_work() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn the_commands_of_the_page_work_if_only_the_banned_exit_is_free() {
-    let fleet = Fleet::start("forwarder-page-small", |pool| pool.replicas = 2).await;
+    let fleet = Fleet::start("forwarder-page-small", |pool| pool.replicas = Some(2)).await;
     run_commands_of_page(&fleet).await;
 }
 
@@ -195,7 +195,7 @@ async fn no_host_escapes_the_target_lists_of_the_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn permissions_and_a_full_pool_are_refusals_with_their_reasons() {
     let fleet = Fleet::start("forwarder-refusals", |pool| {
-        pool.replicas = 1;
+        pool.replicas = Some(1);
         pool.template.spec.max_leases = 1;
     })
     .await;
@@ -239,7 +239,7 @@ async fn permissions_and_a_full_pool_are_refusals_with_their_reasons() {
 /// refused until those tunnels have closed and the forwarder can release the idle lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn at_the_quota_idle_leases_make_room_and_busy_ones_are_shared_only_without_a_session() {
-    let fleet = Fleet::start("forwarder-quota", |pool| pool.replicas = 1).await;
+    let fleet = Fleet::start("forwarder-quota", |pool| pool.replicas = Some(1)).await;
     fleet.kubectl(&[
         "create",
         "quota",
@@ -272,7 +272,7 @@ async fn at_the_quota_idle_leases_make_room_and_busy_ones_are_shared_only_withou
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_got_its_proxy_after_a_denial_is_no_longer_demand() {
     let fleet = Fleet::start("forwarder-demand", |pool| {
-        pool.replicas = 1;
+        pool.replicas = Some(1);
         pool.template.spec.max_leases = 1;
     })
     .await;

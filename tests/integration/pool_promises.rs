@@ -1,7 +1,7 @@
 //! Tests those promises of docs/fleet/pools.md that depend on how Kubernetes really behaves, which `src/simulation` only imitates.
 
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{BootState, Proxy};
 use crawl_api::proxy_credentials::copy_name;
 use crawl_api::{conditions as c, names};
 use k8s_openapi::api::core::v1::Secret;
@@ -13,8 +13,8 @@ use runtime_kit::{Clock, SystemClock};
 use serde_json::json;
 
 use crate::support::{
-    Environment, cluster_with_custom_lease_api, create, deleted, patch, pool_spec, proxy,
-    wait_until,
+    Environment, cluster_with_custom_lease_api, create, deleted, kubectl, patch, pool_spec, proxy,
+    wait_for, wait_until,
 };
 
 /// Creates the pool `eu` with one member that has a password, and returns that member when it is ready.
@@ -175,12 +175,8 @@ async fn a_mistyped_request_replaces_nothing_and_a_lone_token_replaces_all() {
     );
 }
 
-/// The pool and its members remember failed boots in their status, so the CRDs have to keep those fields.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "group: slow"]
-async fn a_pool_whose_proxies_work_nowhere_stops_until_it_is_resumed() {
-    let env = Environment::new("failed-boots").await;
-    let _operator = env.operator();
+/// Creates the pool `eu`, whose proxies work in none of its two zones, and waits until it has stopped.
+async fn create_stopped_pool(env: &Environment) {
     let cloud = &env.cloud.client;
     let behaviour = Behaviour::Dead;
     let all_are_dead = FaultRule {
@@ -204,6 +200,51 @@ async fn a_pool_whose_proxies_work_nowhere_stops_until_it_is_resumed() {
     let bought = cloud.created_instances(&Labels::new()).await.unwrap();
     let zones: Vec<_> = bought.iter().map(|it| it.zone.as_str()).collect();
     assert_eq!(zones, ["local-b", "local-b", "local-c"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_stopped_pool_that_was_emptied_tries_one_machine_and_recovers_when_that_works() {
+    let env = Environment::new("emptied-pool").await;
+    let _operator = env.operator();
+    create_stopped_pool(&env).await;
+    let cloud = &env.cloud.client;
+    let members = async || env.proxies().list(&ListParams::default()).await.unwrap();
+    let empty_and_refill = async || {
+        patch(&env.pools(), "eu", json!({"spec": {"replicas": 0}})).await;
+        wait_for("no member", async || {
+            members().await.items.is_empty().then_some(())
+        })
+        .await;
+        patch(&env.pools(), "eu", json!({"spec": {"replicas": 2}})).await;
+    };
+
+    empty_and_refill().await;
+    wait_for("a failed trial", async || {
+        let state = members().await.items.first()?.boot()?.state;
+        (state == BootState::Failed).then_some(())
+    })
+    .await;
+    let bought = cloud.created_instances(&Labels::new()).await.unwrap();
+    assert_eq!(bought.len(), 3 + 1);
+
+    cloud.clear_faults().await.unwrap();
+    empty_and_refill().await;
+    wait_until(&env.pools(), "eu", "two ready members", |pool| {
+        (pool?.status.as_ref()?.ready_replicas == 2).then_some(())
+    })
+    .await;
+}
+
+/// The pool and its members remember failed boots in their status, so the CRDs have to keep those fields.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_pool_whose_proxies_work_nowhere_stops_until_it_is_resumed() {
+    let env = Environment::new("failed-boots").await;
+    let _operator = env.operator();
+    create_stopped_pool(&env).await;
+    let cloud = &env.cloud.client;
+    let pools = env.pools();
 
     cloud.clear_faults().await.unwrap();
     let now = SystemClock::new().now();
@@ -214,4 +255,40 @@ async fn a_pool_whose_proxies_work_nowhere_stops_until_it_is_resumed() {
         (status.ready_replicas == 2 && status.failed_boots.is_none()).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_pool_keeps_its_size_when_its_manifest_loses_replicas() {
+    let env = Environment::new("no-replicas").await;
+    let _operator = env.operator();
+    let pools = env.pools();
+    for (name, command) in [
+        ("client", &["apply"][..]),
+        ("server", &["apply", "--server-side"]),
+    ] {
+        let apply = async |replicas: Option<i32>, expected: i32| {
+            let mut pool = ProxyPool::new(name, pool_spec(0));
+            pool.spec.replicas = replicas;
+            let file = env.cluster.dir().join(format!("no-replicas-{name}.json"));
+            std::fs::write(&file, json!(pool).to_string()).unwrap();
+            let flags = ["-n", env.namespace, "-f", file.to_str().unwrap()];
+            kubectl(env.cluster, &[command, &flags].concat());
+            wait_until(&pools, name, "the size", |pool| {
+                let status = pool?.status.as_ref()?;
+                let is_seen = status.observed_generation == pool?.metadata.generation;
+                (is_seen && status.ready_replicas == expected).then_some(())
+            })
+            .await;
+            let scale = pools.get_scale(name).await.unwrap().spec.unwrap();
+            assert_eq!(scale.replicas, Some(expected), "{name}");
+        };
+        apply(None, 1).await;
+        // A server-side apply would fail here if the operator owned the field.
+        apply(Some(2), 2).await;
+        apply(None, 2).await;
+        apply(Some(3), 3).await;
+    }
+    let bought = env.cloud.client.created_instances(&Labels::new()).await;
+    assert_eq!(bought.unwrap().len(), 2 * 3);
 }

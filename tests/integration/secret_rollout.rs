@@ -359,3 +359,70 @@ async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_ac
     assert_eq!(*fewest.lock(), REPLICAS);
     check_instances(&env).await;
 }
+
+/// The pool has no room for a surge, so any edit that it took for a change would delete a member at once.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn edits_that_change_nothing_on_a_machine_are_written_into_the_members() {
+    let env = Environment::new("harmless-edits").await;
+    env.allow_secrets();
+    let _operator = env.operator();
+    let networks = ["127.0.0.0/8", "192.0.2.0/24"];
+    let auth = json!({"secretRef": {"name": "login"}, "allowedCIDRs": networks});
+    let old = create_pool(&env, auth).await;
+    let pools = env.pools();
+    let strategy = json!({"maxSurge": 0, "maxUnavailable": 1});
+    patch(&pools, "eu", json!({"spec": {"strategy": strategy}})).await;
+    let edit = async |spec: Value| {
+        patch(&pools, "eu", json!({"spec": {"template": {"spec": spec}}})).await;
+    };
+    let assert_members_follow = async || {
+        let template = pools.get("eu").await.unwrap().spec.template.spec;
+        let members = wait_for("the patched members", async || {
+            let members = settled_members(&env).await?;
+            let follows = |it: &Proxy| {
+                let observed = it.status.as_ref().and_then(|it| it.observed_generation);
+                it.spec == template && observed == it.metadata.generation
+            };
+            members.iter().all(follows).then_some(members)
+        })
+        .await;
+        assert_eq!(names_of(&members), names_of(&old));
+        let bought = env.cloud.client.created_instances(&Labels::new()).await;
+        assert_eq!(bought.unwrap().len(), REPLICAS);
+    };
+
+    edit(json!({"auth": {"allowedCIDRs": [networks[1], networks[0]]}, "maxLeases": 2})).await;
+    assert_members_follow().await;
+
+    // The pool names a Secret that comes later, and the old one goes at once.
+    edit(json!({"cloudInit": {"secretRef": {"name": "renamed"}}})).await;
+    let deleted = secrets(&env)
+        .delete("squid", &DeleteParams::default())
+        .await;
+    deleted.unwrap();
+    wait_until(&pools, "eu", "the halt", |pool| {
+        let message = &pool?.condition(c::PROGRESSING)?.message;
+        message.contains("Secret renamed").then_some(())
+    })
+    .await;
+    let renamed = json!({
+        "metadata": {"name": "renamed", "labels": {names::LABEL_CLOUD_INIT: "true"}},
+        "stringData": {"cloud-init": format!("{CLOUD_INIT}\n")},
+    });
+    create(&secrets(&env), &serde_json::from_value(renamed).unwrap()).await;
+    assert_members_follow().await;
+
+    let inline = CLOUD_INIT.replace('\n', "\r\n");
+    edit(json!({"cloudInit": {"secretRef": null, "inline": inline}})).await;
+    assert_members_follow().await;
+
+    edit(json!({"cloudInit": {"inline": format!("{CLOUD_INIT}# more")}})).await;
+    wait_for("other members", async || {
+        let members = settled_members(&env).await?;
+        names_of(&members)
+            .is_disjoint(&names_of(&old))
+            .then_some(())
+    })
+    .await;
+}

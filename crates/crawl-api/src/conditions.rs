@@ -63,11 +63,6 @@ pub const PROGRESSING: &str = "Progressing";
 /// With `usePaidTime`, they also stay while they are paid for.
 pub const SHRINKING: &str = "Shrinking";
 
-/// Of a pool without `usePaidTime`. Present and False for a day after it has given up most of a machine's paid hour.
-pub const PAID_TIME_USED: &str = "PaidTimeUsed";
-/// The pool shrank, and deleted a machine after minutes although its cloud bills a whole hour.
-pub const REASON_DELETED_EARLY: &str = "DeletedEarly";
-
 /// Of a pool. Present and False only while its members are not where `placements` would put them. The pool moves
 /// members only on request.
 pub const PLACEMENTS_MET: &str = "PlacementsMet";
@@ -135,6 +130,8 @@ pub const REASON_REPLACING: &str = "Replacing";
 pub const REASON_UNHEALTHY_TIMED_OUT: &str = "UnhealthyTimedOut";
 /// The provider stopped or reclaimed the instance.
 pub const REASON_PREEMPTED: &str = "Preempted";
+/// Somebody other than the operator is stopping or deleting the instance.
+pub const REASON_STOPPING: &str = "Stopping";
 /// The instance is stopped, and the operator waits for it to be started again.
 pub const REASON_STOPPED: &str = "Stopped";
 /// The provider does not find the instance, but its proxy still answers, and so stays in use.

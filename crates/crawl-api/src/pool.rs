@@ -23,7 +23,12 @@ use crate::ban_replacement::ReplaceBanned;
 use crate::progress::NOT_OBSERVED;
 use crate::proxy::Proxy;
 use crate::replace_request::{MAX_REQUESTS, ReplaceRequest};
+use crate::usage::Money;
 use crate::{conditions, names};
+
+/// The default `healthyIntervalSeconds` of External members whose traffic has a price. 1,000 idle
+/// proxies then need about 60 MB a day.
+pub const PRICED_HEALTHY_INTERVAL_SECONDS: u32 = 7200;
 
 /// Which of the free proxies a lease gets.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -146,7 +151,7 @@ pub enum PlacementPolicy {
         .message("template.spec.auth is forbidden with external.listFrom, except for its allowedCIDRs: each line of the list has the credentials of a member")
         .reason(Reason::FieldValueForbidden)
         .field_path(".template.spec.auth"),
-    validation = Rule::new("!has(self.external) || self.replicas == 1")
+    validation = Rule::new("!has(self.external) || !has(self.replicas) || self.replicas == 1")
         .message("a pool with external.listFrom has one member for each line of the list and cannot be scaled: leave replicas out, and add or remove lines")
         .field_path(".replicas"),
     validation = Rule::new("!has(self.external) || !(has(self.maxAgeSeconds) || has(self.placements) || has(self.limits))")
@@ -213,10 +218,10 @@ pub enum PlacementPolicy {
 )]
 pub struct ProxyPoolSpec {
     /// How many members the pool has. Leave it out with `external.listFrom`: there each line of the list
-    /// is a member, and the pool cannot be scaled.
-    #[serde(default = "default_replicas")]
+    /// is a member, and the pool cannot be scaled. Default: the pool's present size, or 1 for a new pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100_000))]
-    pub replicas: i32,
+    pub replicas: Option<i32>,
     /// The template of the members. A change that needs other instances replaces the members, as
     /// `strategy` says. Any other change is written into the existing members.
     pub template: ProxyTemplate,
@@ -238,9 +243,9 @@ pub struct ProxyPoolSpec {
     pub surplus_timeout_seconds: Option<u32>,
     /// Keeps a member that the pool no longer needs until shortly before the hour that is paid for ends, and takes it back
     /// instead of buying another machine. This concerns only machines whose cloud bills whole hours, as their
-    /// `status.billing` shows. Default: false, so an idle surplus member is deleted at once.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub use_paid_time: bool,
+    /// `status.billing` shows. With false, an idle surplus member is deleted at once. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub use_paid_time: Option<bool>,
     /// Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that
     /// were reported from the pool's own namespace, or from one in `trustedNamespaces`, count.
     /// Unless `limits.createsPerHour` is set, the limit for an hour is
@@ -286,7 +291,8 @@ pub struct ProxyPoolSpec {
     #[schemars(length(max = 4), inner(length(max = 57)))]
     pub fallback_pools: Vec<String>,
     /// What 1,000,000,000 bytes cost, sent or received: a decimal number in quotes, such as "4.00". All prices have the
-    /// same currency. Default: 0.
+    /// same currency. With a price, healthy External members are probed only every two hours, unless the template sets
+    /// `healthCheck.healthyIntervalSeconds`. Default: 0.
     #[serde(
         default,
         rename = "pricePerGB",
@@ -301,9 +307,6 @@ pub struct ProxyPoolSpec {
     pub budget_per_day: Option<String>,
 }
 
-fn default_replicas() -> i32 {
-    1
-}
 fn default_max_leases_per_target() -> i32 {
     1
 }
@@ -312,7 +315,7 @@ impl ProxyPoolSpec {
     /// A spec with this template and the defaults of all other fields.
     pub fn of(template: ProxyTemplate) -> Self {
         Self {
-            replicas: default_replicas(),
+            replicas: None,
             template,
             external: None,
             strategy: PoolStrategy::default(),
@@ -320,7 +323,7 @@ impl ProxyPoolSpec {
             replace_banned: None,
             ipv6_prefix_length: None,
             surplus_timeout_seconds: None,
-            use_paid_time: false,
+            use_paid_time: None,
             allowed_namespaces: None,
             lease_policy: LeasePolicy::default(),
             max_leases_per_target: default_max_leases_per_target(),
@@ -375,6 +378,38 @@ impl ProxyPool {
         status.is_some_and(|status| status.observed_generation != Some(NOT_OBSERVED))
     }
 
+    /// `spec.replicas`. Until the operator has filled in a missing one, this is the size that the
+    /// status shows, or 1 for a new pool.
+    pub fn replicas(&self) -> i32 {
+        let status = self.status.as_ref().filter(|_| self.has_status());
+        let shown = status.map(|status| status.desired_replicas);
+        self.spec.replicas.or(shown).unwrap_or(1)
+    }
+
+    /// `spec.usePaidTime` with its default. Only machines that the operator creates have paid time.
+    pub fn uses_paid_time(&self) -> bool {
+        self.spec.template.spec.is_managed() && self.spec.use_paid_time.unwrap_or(true)
+    }
+
+    /// `spec.pricePerGB`, unless traffic is free.
+    pub fn traffic_price(&self) -> Option<Money> {
+        let price = self.spec.price_per_gb.as_ref()?.parse().ok();
+        price.filter(|price| *price > Money::default())
+    }
+
+    /// The template as members get it, with the defaults that depend on other fields of the pool.
+    pub fn member_template(&self) -> ProxyTemplate {
+        let mut template = self.spec.template.clone();
+        let are_probes_charged = !template.spec.is_managed() && self.traffic_price().is_some();
+        let check = &mut template.spec.health_check;
+        if are_probes_charged && check.interval_seconds < PRICED_HEALTHY_INTERVAL_SECONDS {
+            check
+                .healthy_interval_seconds
+                .get_or_insert(PRICED_HEALTHY_INTERVAL_SECONDS);
+        }
+        template
+    }
+
     /// The Secret with the list of endpoints, if the members come from one.
     pub fn list_secret(&self) -> Option<&ListSecretRef> {
         let external = self.spec.external.as_ref()?;
@@ -417,6 +452,7 @@ impl ProxyPool {
 #[cfg(test)]
 mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+    use serde_json::json;
 
     use super::*;
     use crate::proxy::ProxySpec;
@@ -497,12 +533,42 @@ mod tests {
     }
 
     #[test]
+    fn only_external_members_with_a_price_are_probed_rarely_by_default() {
+        for (mode, price, check, expected) in [
+            ("External", json!("0.50"), json!({}), Some(7200)),
+            ("External", json!("0.00"), json!({}), None),
+            ("External", json!(null), json!({}), None),
+            ("Managed", json!("4"), json!({}), None),
+            (
+                "External",
+                json!("4"),
+                json!({"healthyIntervalSeconds": 30}),
+                Some(30),
+            ),
+            (
+                "External",
+                json!("4"),
+                json!({"intervalSeconds": 9000}),
+                None,
+            ),
+        ] {
+            let template = json!({"spec": {"mode": mode, "healthCheck": check}});
+            let spec = json!({"pricePerGB": price, "template": template});
+            let pool = ProxyPool::new("eu", serde_json::from_value(spec.clone()).unwrap());
+            let check = pool.member_template().spec.health_check;
+            assert_eq!(check.healthy_interval_seconds, expected, "{spec}");
+        }
+    }
+
+    #[test]
     fn omitted_fields_of_a_pool_take_their_defaults() {
-        let spec: ProxyPoolSpec = serde_json::from_value(serde_json::json!({
+        let spec: ProxyPoolSpec = serde_json::from_value(json!({
             "template": {"spec": {"provider": "local"}}
         }))
         .unwrap();
-        assert_eq!(spec.replicas, 1);
+        let pool = ProxyPool::new("eu", spec.clone());
+        assert_eq!(pool.replicas(), 1);
+        assert!(pool.uses_paid_time());
         assert_eq!(spec.max_leases_per_target, 1);
         assert_eq!(spec.lease_policy, LeasePolicy::LeastLoaded);
         assert_eq!(spec.strategy, PoolStrategy::default());

@@ -1,9 +1,8 @@
 //! Estimates what the probes of a pool cost in a day, for `pool create`, `doctor` and `top`.
 
 use crawl_api::conditions::HEALTHY;
-use crawl_api::pool::ProxyPool;
+use crawl_api::pool::{PRICED_HEALTHY_INTERVAL_SECONDS, ProxyPool};
 use crawl_api::proxy::{HealthCheck, Proxy};
-use crawl_api::usage::Money;
 use kube::ResourceExt;
 use runtime_kit::shell;
 use serde_json::json;
@@ -12,8 +11,6 @@ use crate::finding::{Finding, Level, Remedy, Scope};
 use crate::numbers::{decimal_bytes, decimal_money};
 use crate::terminal::print_to_stderr;
 
-/// The `healthyIntervalSeconds` of a new pool with a price. 1,000 idle proxies then need about 60 MB a day.
-pub(crate) const HEALTHY_INTERVAL_SECONDS: u32 = 7200;
 /// The assumed size of a probe over HTTPS until the operator has measured it: a TLS handshake with
 /// a usual chain of certificates.
 const HTTPS_BYTES: u64 = 5000;
@@ -24,17 +21,8 @@ const HTTP_BYTES: u64 = 500;
 const MANY_BYTES: u64 = 100_000_000;
 const DAY_SECONDS: u64 = 86_400;
 
-/// Parses a price per gigabyte. Returns `None` if traffic is free.
-pub(crate) fn price_of(text: &str) -> Option<Money> {
-    text.parse().ok().filter(|price| *price > Money::default())
-}
-
-fn pool_price(pool: &ProxyPool) -> Option<Money> {
-    pool.spec.price_per_gb.as_deref().and_then(price_of)
-}
-
 pub(crate) fn has_price(pool: &ProxyPool) -> bool {
-    pool_price(pool).is_some()
+    pool.traffic_price().is_some()
 }
 
 /// The traffic that the probes of a pool cause.
@@ -59,7 +47,7 @@ impl<'a> ProbeCost<'a> {
                 daily_bytes(&member.spec.health_check, measured, fails)
             })
             .collect();
-        let of_new_member = daily_bytes(&pool.spec.template.spec.health_check, None, false);
+        let of_new_member = daily_bytes(&pool.member_template().spec.health_check, None, false);
         daily.resize(size.max(daily.len()), of_new_member);
         let bytes = daily.into_iter().fold(0, u64::saturating_add);
         Self { pool, bytes }
@@ -87,7 +75,10 @@ impl<'a> ProbeCost<'a> {
     }
 
     fn describe(&self) -> String {
-        let cost = pool_price(self.pool).map(|price| decimal_money(price.for_bytes(self.bytes)));
+        let cost = self
+            .pool
+            .traffic_price()
+            .map(|price| decimal_money(price.for_bytes(self.bytes)));
         format!(
             "probes of pool {} use about {} a day{}",
             self.pool.name_any(),
@@ -100,14 +91,14 @@ impl<'a> ProbeCost<'a> {
     /// The command that makes the probes of healthy proxies rarer, if that is possible and
     /// worthwhile.
     fn remedy(&self) -> Option<Remedy> {
-        let check = &self.pool.spec.template.spec.health_check;
+        let check = self.pool.member_template().spec.health_check;
         let could_be_rarer = check.healthy_interval_seconds.is_none()
-            && check.interval_seconds < HEALTHY_INTERVAL_SECONDS;
+            && check.interval_seconds < PRICED_HEALTHY_INTERVAL_SECONDS;
         let matters = has_price(self.pool) || self.bytes >= MANY_BYTES;
         if !could_be_rarer || !matters {
             return None;
         }
-        let rarer = json!({"healthyIntervalSeconds": HEALTHY_INTERVAL_SECONDS});
+        let rarer = json!({"healthyIntervalSeconds": PRICED_HEALTHY_INTERVAL_SECONDS});
         let patch = json!({"spec": {"template": {"spec": {"healthCheck": rarer}}}});
         let name = self.pool.name_any();
         let namespace = self
@@ -151,14 +142,11 @@ pub(crate) fn check_probe_costs(pools: &[ProxyPool], proxies: &[Proxy]) -> Vec<F
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
     use super::*;
 
-    /// The finding for a pool of 1,000 proxies with this health check, whose traffic costs 4.00 a
-    /// GB.
-    fn finding(check: &Value) -> Finding {
-        let template = json!({"spec": {"mode": "External", "healthCheck": check}});
+    /// The finding for a pool of 1,000 proxies in this mode, whose traffic costs 4.00 a GB.
+    fn finding(mode: &str) -> Finding {
+        let template = json!({"spec": {"mode": mode}});
         let spec = json!({"pricePerGB": "4.00", "template": template});
         let pool = json!({"metadata": {"name": "vendor"}, "spec": spec});
         ProbeCost::new(&serde_json::from_value(pool).unwrap(), &[], 1000).finding()
@@ -167,12 +155,12 @@ mod tests {
     #[test]
     fn the_doctor_warns_of_expensive_probes_until_they_are_rare() {
         // Each proxy gets 2,880 probes of 5 kB a day, or only 12 at the rare interval.
-        let usual = finding(&json!({}));
+        let usual = finding("Managed");
         let text = "14.40GB a day, which costs 57.60";
         assert!(usual.message.ends_with(text), "{usual:?}");
         assert_eq!(usual.level, Level::Warn);
         assert!(usual.remedy.is_some());
-        let rare = finding(&json!({"healthyIntervalSeconds": HEALTHY_INTERVAL_SECONDS}));
+        let rare = finding("External");
         assert!(rare.message.ends_with("costs 0.24"), "{rare:?}");
         assert_eq!((rare.level, rare.remedy), (Level::Note, None));
     }

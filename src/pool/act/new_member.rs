@@ -23,7 +23,7 @@ pub(in crate::pool) fn build_member(pool: &ProxyPool, placement: Option<&PoolPla
             annotations,
         },
         mut spec,
-    } = pool.spec.template.clone();
+    } = pool.member_template();
     if let Some(chosen) = placement {
         let (provider, placement) = placement::merge(&spec, chosen);
         spec.provider = provider;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::names::ANNOTATION_SURPLUS_SINCE;
 use crawl_api::pool::{PoolPlacement, ProxyPool};
-use crawl_api::proxy::{Phase, Proxy, ProxyStatus};
+use crawl_api::proxy::{Boot, BootState, Phase, Proxy, ProxyStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -51,9 +51,11 @@ pub(super) fn zones(weights: &[i32]) -> Value {
         .collect()
 }
 
-/// Makes a member unhealthy.
+/// Gives a member a machine that fails its probes from the start.
 pub(super) fn fail(proxy: &mut Proxy) {
     *proxy = provisioned(proxy.clone(), Phase::Unhealthy);
+    let boot = Boot::new(c::api_time(at(0)), BootState::Pending);
+    proxy.status.as_mut().unwrap().boot = Some(boot);
     let refused = ConditionUpdate::new(c::HEALTHY, false, "ConnectionRefused", "");
     c::set(
         &mut proxy.status.as_mut().unwrap().conditions,

@@ -411,7 +411,7 @@ async fn a_pool_without_members_grows_when_a_crawler_waits_and_shrinks_when_it_i
     }
     let replicas = async |expected: i32| {
         let what = format!("{expected} replicas");
-        let check = |pool: Option<&ProxyPool>| (pool?.spec.replicas == expected).then_some(());
+        let check = |pool: Option<&ProxyPool>| (pool?.replicas() == expected).then_some(());
         wait_until(&pools, "eu", &what, check).await;
     };
     replicas(2).await;

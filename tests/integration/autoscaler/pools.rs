@@ -88,7 +88,7 @@ impl Fleet {
             leases.iter().all(is_bound).then_some(())
         })
         .await;
-        self.env.pools().get("eu").await.unwrap().spec.replicas
+        self.env.pools().get("eu").await.unwrap().replicas()
     }
 
     /// Waits until the AutoScaler's condition `LeasesServed` is false for this reason. Returns what
@@ -178,7 +178,7 @@ async fn a_ban_adds_proxies_only_with_count_cooldown_and_otherwise_is_named() {
     reported.await.unwrap();
     let why = fleet.wait_for_cause("InCooldown").await;
     assert!(why.contains("only with countCooldown: true"), "{why}");
-    assert_eq!(fleet.env.pools().get("eu").await.unwrap().spec.replicas, 1);
+    assert_eq!(fleet.env.pools().get("eu").await.unwrap().replicas(), 1);
 
     let metric = json!({
         "name": "leases", "type": "LeaseDemand", "poolRef": {"name": "eu"}, "targetPerReplica": 2, "countCooldown": true,

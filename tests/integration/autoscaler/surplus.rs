@@ -46,7 +46,7 @@ async fn wait_for_surplus(env: &Environment) -> String {
         let message = &pool.condition(conditions::SHRINKING)?.message;
         let (before, _) = message.split_once(" has 1 lease.")?;
         let name = before.rsplit(' ').next()?;
-        let has_shrunk = pool.spec.replicas == 2 && status.replicas == 2;
+        let has_shrunk = pool.replicas() == 2 && status.replicas == 2;
         (has_shrunk && status.surplus_replicas == Some(1)).then(|| name.to_owned())
     })
     .await

@@ -108,7 +108,7 @@ async fn after_a_second_ban_the_session_gets_the_third_exit() {
 /// `/rotate` closes the tunnels of an exit as a ban does, but it blames nobody, so no cooldown starts.
 #[tokio::test(flavor = "multi_thread")]
 async fn rotation_changes_the_exit_and_rests_none() {
-    let fleet = Fleet::start("forwarder-rotation", |pool| pool.replicas = 2).await;
+    let fleet = Fleet::start("forwarder-rotation", |pool| pool.replicas = Some(2)).await;
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
     let mut first = forwarder.open("site=shop.example.com", shop).await;

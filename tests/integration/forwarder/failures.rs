@@ -45,7 +45,7 @@ impl Fleet {
 /// its last tunnel has closed, and only then can the drain end.
 #[tokio::test(flavor = "multi_thread")]
 async fn in_a_drain_new_connections_move_and_open_ones_finish() {
-    let fleet = Fleet::start("forwarder-drain", |pool| pool.replicas = 2).await;
+    let fleet = Fleet::start("forwarder-drain", |pool| pool.replicas = Some(2)).await;
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
     let mut open = forwarder.open("account-7", shop).await;
@@ -125,7 +125,7 @@ async fn a_dead_proxy_fails_no_connection_although_the_fleet_does_not_know_of_it
 #[ignore = "group: slow"]
 async fn a_session_leaves_a_proxy_that_its_probes_find_unhealthy() {
     let fleet = Fleet::start("forwarder-unhealthy", |pool| {
-        pool.replicas = 2;
+        pool.replicas = Some(2);
         pool.template.spec.health_check.failure_threshold = 3;
     })
     .await;
@@ -143,7 +143,7 @@ async fn a_session_leaves_a_proxy_that_its_probes_find_unhealthy() {
 async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
     let cluster = Box::leak(Box::new(start_cluster().await));
     let server = start_lease_apiserver_with(cluster, "first", "memory").await;
-    let fleet = Fleet::on(cluster, "forwarder-outage", |pool| pool.replicas = 1).await;
+    let fleet = Fleet::on(cluster, "forwarder-outage", |pool| pool.replicas = Some(1)).await;
     // The lease of `short` expires during the outage, and that of `long` outlasts it.
     let short = fleet.forwarder(&["--ttl=10s", "--wait=0"]).await;
     let long = fleet.forwarder(&["--release-after=3s"]).await;

@@ -120,7 +120,7 @@ async fn under_a_ceiling_a_session_keeps_its_exit_with_one_slot_and_its_tunnels_
 #[ignore = "group: slow"]
 async fn in_a_full_pool_only_a_site_without_a_limit_borrows_a_lease() {
     let fleet = Fleet::start("forwarder-limits-full", |pool| {
-        pool.replicas = 1;
+        pool.replicas = Some(1);
         pool.template.spec.max_leases = 1;
     })
     .await;

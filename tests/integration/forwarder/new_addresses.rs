@@ -20,7 +20,7 @@ use crate::support::{ban_member, create, deleted, namespace, patch, wait_for, wa
 /// Starts a fleet whose pool replaces banned members, and may create enough machines for that.
 async fn start_replacing(namespace: &'static str, replicas: i32) -> Fleet {
     Fleet::start(namespace, |pool| {
-        pool.replicas = replicas;
+        pool.replicas = Some(replicas);
         pool.replace_banned = Some(ReplaceBanned::default());
         pool.limits.get_or_insert_default().creates_per_hour = Some(100);
     })
@@ -229,7 +229,7 @@ async fn a_needed_member_stays_and_one_that_gets_a_banned_address_is_replaced_to
 #[ignore = "group: slow"]
 async fn the_addresses_of_one_network_share_their_limit_and_their_cooldowns() {
     let mut fleet = Fleet::start("ipv6-prefix", |pool| {
-        pool.replicas = 2;
+        pool.replicas = Some(2);
         pool.ipv6_prefix_length = Some(64);
     })
     .await;

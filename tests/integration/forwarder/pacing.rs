@@ -137,7 +137,7 @@ async fn crawl_until_it_fits(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn plain_http_settles_at_the_rate_of_the_site_on_all_exits_and_a_session_stays() {
-    let fleet = Fleet::start("forwarder-pace", |pool| pool.replicas = 5).await;
+    let fleet = Fleet::start("forwarder-pace", |pool| pool.replicas = Some(5)).await;
     let forwarder = fleet.forwarder(&[]).await;
     let shop = limited_site(1).await;
     let other = limited_site(2).await;

@@ -20,7 +20,7 @@ use crate::support::{TIMEOUT, wait_for};
 #[ignore = "group: more-crawls"]
 async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_report_finds_its_exit()
  {
-    let fleet = Fleet::start("forwarder-exchange", |pool| pool.replicas = 5).await;
+    let fleet = Fleet::start("forwarder-exchange", |pool| pool.replicas = Some(5)).await;
     let shop = site(1).await;
     let other = site(2).await;
     let forwarder = fleet.forwarder(&["--leases-per-site=2"]).await;
@@ -70,7 +70,7 @@ async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_re
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: more-crawls"]
 async fn two_busy_forwarders_and_another_crawler_share_one_exit() {
-    let fleet = Fleet::start("forwarder-gives-way", |pool| pool.replicas = 1).await;
+    let fleet = Fleet::start("forwarder-gives-way", |pool| pool.replicas = Some(1)).await;
     let shop = site(1).await;
     let flags = ["--wait=55s"];
     let first = fleet.forwarder(&flags).await;
@@ -101,7 +101,7 @@ async fn two_busy_forwarders_and_another_crawler_share_one_exit() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: more-crawls"]
 async fn busy_crawls_leave_a_surplus_proxy() {
-    let fleet = Fleet::start("forwarder-leaves-surplus", |pool| pool.replicas = 2).await;
+    let fleet = Fleet::start("forwarder-leaves-surplus", |pool| pool.replicas = Some(2)).await;
     let forwarder = fleet
         .forwarder(&["--leases-per-site=1", "--release-after=1h"])
         .await;
@@ -132,7 +132,7 @@ async fn busy_crawls_leave_a_surplus_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: more-crawls"]
 async fn a_crawl_that_waits_for_a_rate_takes_extra_leases() {
-    let fleet = Fleet::start("forwarder-extras", |pool| pool.replicas = 20).await;
+    let fleet = Fleet::start("forwarder-extras", |pool| pool.replicas = Some(20)).await;
     let forwarder = fleet.forwarder(&["--wait=55s"]).await;
     let shop = site(1).await;
     let ceiling = json!({"maxRequestsPerSecondPerExit": 0.2});

@@ -24,7 +24,7 @@ use crate::support::TIMEOUT;
 /// it lost. No other lease of the client may be left behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_held_lease_follows_bans_drains_and_its_end_and_nothing_is_left_behind() {
-    let fleet = Fleet::start("rust-client", |pool| pool.replicas = 2).await;
+    let fleet = Fleet::start("rust-client", |pool| pool.replicas = Some(2)).await;
     let client = LeaseClient::new(fleet.env.client.clone(), fleet.env.namespace);
     let spec = ProxyLeaseSpec {
         target: Some("shop.example.com".to_owned()),

@@ -12,7 +12,7 @@ use crate::support::{Environment, cluster_with_lease_apiserver, create, deleted,
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tunnel_keeps_a_surplus_proxy_and_an_idle_forwarder_lets_it_go() {
     let fleet = Fleet::start("forwarder-surplus", |pool| {
-        pool.replicas = 1;
+        pool.replicas = Some(1);
         pool.template.spec.drain_timeout_seconds = 1;
     })
     .await;
@@ -39,7 +39,7 @@ async fn a_tunnel_keeps_a_surplus_proxy_and_an_idle_forwarder_lets_it_go() {
 async fn after_a_ban_a_connection_waits_for_the_proxy_that_an_autoscaler_adds() {
     let mut env = Environment::on(cluster_with_lease_apiserver().await, "forwarder-grows").await;
     env.set_flag("--controllers", "proxies,autoscalers");
-    let fleet = Fleet::in_environment(env, |pool| pool.replicas = 1).await;
+    let fleet = Fleet::in_environment(env, |pool| pool.replicas = Some(1)).await;
     let scaler = json!({
         "targetRef": {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "name": "eu"},
         "minReplicas": 1,

@@ -79,7 +79,7 @@ impl Fleet {
             ..Auth::default()
         });
         change(&mut spec);
-        let replicas = usize::try_from(spec.replicas).unwrap();
+        let replicas = usize::try_from(spec.replicas.unwrap()).unwrap();
         create(&env.pools(), &ProxyPool::new("eu", spec)).await;
         let account = format!("--serviceaccount={namespace}:crawler");
         kubectl(

@@ -309,7 +309,7 @@ async fn wait_for_shares(fleet: &Fleet, wanted: &[usize]) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_second_crawl_gets_half_of_the_exits() {
-    let fleet = Fleet::start("forwarder-turns-share", |pool| pool.replicas = 4).await;
+    let fleet = Fleet::start("forwarder-turns-share", |pool| pool.replicas = Some(4)).await;
     let shop = site(1).await;
     let flags = ["--wait=55s"];
     let first = fleet.forwarder(&flags).await;

@@ -22,7 +22,7 @@ pub(crate) fn pool_spec(replicas: i32) -> ProxyPoolSpec {
         spec: proxy("template", ProxySpec::managed("local")).spec,
     };
     ProxyPoolSpec {
-        replicas,
+        replicas: Some(replicas),
         ..ProxyPoolSpec::of(template)
     }
 }

@@ -58,7 +58,7 @@ pub struct ProxyPoolStatus {
     pub replace_requests: Vec<RequestProgress>,
     /// Ready, Progressing, and Withheld while something prevents new members or replacements. Shrinking while
     /// there are surplus members, PlacementsMet while members are misplaced, RequestsValid while a request has no effect,
-    /// PasswordsRotated while a password is overdue, PaidTimeUsed after a machine was deleted early in its paid hour, and ListValid with `external.listFrom`.
+    /// PasswordsRotated while a password is overdue, and ListValid with `external.listFrom`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

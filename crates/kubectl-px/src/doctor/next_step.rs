@@ -80,7 +80,7 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
         return next(proxy_deletion_remedy(proxy), None);
     }
     if proxy.is_surplus() {
-        let action = "its pool deletes it when its leases have ended, or uses it again if the pool grows first. With usePaidTime, it also stays for its paid hour";
+        let action = "its pool deletes it when its leases have ended, or uses it again if the pool grows first. Unless usePaidTime is false, it also stays for its paid hour";
         return next(action, proxy.surplus_deadline());
     }
     if !proxy.has_status() {

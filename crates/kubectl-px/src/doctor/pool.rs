@@ -137,7 +137,7 @@ impl PoolState {
             .filter(|member| is_ready(member) && !member.is_surplus());
         let desired = match (pool.list_secret(), &pool.status) {
             (Some(_), Some(status)) => status.desired_replicas,
-            _ => pool.spec.replicas,
+            _ => pool.replicas(),
         };
         let members_are = if desired == 1 {
             "member is"

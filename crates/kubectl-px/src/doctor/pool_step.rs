@@ -82,7 +82,7 @@ pub(super) fn next_pool_step(pool: &ProxyPool, members: &[Proxy], leases: &[Find
     let lacks_members = pool
         .condition(c::READY)
         .is_some_and(|ready| ready.status == "False");
-    if pool.spec.replicas > 0 && lacks_members {
+    if pool.replicas() > 0 && lacks_members {
         return missing_members_remedy(pool, members, &findings);
     }
     if let Some(pause) = withheld {

@@ -20,7 +20,7 @@ pub(super) fn check_surges(pools: &[ProxyPool]) -> impl Iterator<Item = Finding>
 /// Returns the warning if the pool allows no member to be unavailable during an update, but a limit
 /// leaves no room for the surge that this needs.
 pub(crate) fn surge_warning(pool: &ProxyPool) -> Option<String> {
-    let needs_surge = pool.spec.replicas > 0 && !allows_unavailable(pool);
+    let needs_surge = pool.replicas() > 0 && !allows_unavailable(pool);
     if !needs_surge {
         return None;
     }
@@ -38,7 +38,7 @@ fn allows_unavailable(pool: &ProxyPool) -> bool {
         IntOrString::Int(members) => *members > 0,
         IntOrString::String(percent) => {
             let percent: i32 = percent.trim_end_matches('%').parse().unwrap_or_default();
-            pool.spec.replicas.saturating_mul(percent) >= 100
+            pool.replicas().saturating_mul(percent) >= 100
         },
     }
 }
@@ -48,7 +48,7 @@ fn limit_without_room(pool: &ProxyPool) -> Option<&'static str> {
     let limits = pool.spec.limits.as_ref()?;
     if limits
         .replicas
-        .is_some_and(|most| i64::from(most) <= i64::from(pool.spec.replicas))
+        .is_some_and(|most| i64::from(most) <= i64::from(pool.replicas()))
     {
         return Some("limits.replicas");
     }

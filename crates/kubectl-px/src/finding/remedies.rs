@@ -27,23 +27,19 @@ pub(crate) fn placements_remedy(pool: &Scope) -> Remedy {
     )
 }
 
-/// The remedy for `PaidTimeUsed=False`.
-pub(crate) fn paid_time_remedy(pool: &Scope) -> Remedy {
-    let patch = r#"'{"spec":{"usePaidTime":true}}'"#;
-    Remedy::run(
-        "set usePaidTime, so that the pool keeps its machines while they are paid for",
-        format!("{} --type merge -p {patch}", pool.kubectl_command("patch")),
-    )
-}
-
 /// The remedy for `Open=True`.
 pub(crate) fn open_remedy(proxy: &Proxy) -> &'static str {
+    // Only the status names the Secret of a login that the operator has chosen.
+    let has_login = proxy
+        .status
+        .as_ref()
+        .is_some_and(|status| status.credentials_secret.is_some());
     if !proxy.is_managed() && proxy.spec.login_kind() == LoginKind::PerLease {
         "the machine does not check logins, so run `lease-logins.py install` on it again"
     } else if !proxy.is_managed() {
         "make the server require a password. If it admits only your own networks, name them in auth.allowedCIDRs of the \
          Proxy, or of its pool's template"
-    } else if proxy.credentials_secret().is_some() {
+    } else if has_login || proxy.credentials_secret().is_some() {
         "the machine ignores its credentials, so correct its cloudInit or image, which replaces the machines and changes \
          their addresses. config/cloud-init has templates that use the credentials"
     } else {
@@ -148,6 +144,9 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
                 resume,
             );
         },
+        c::REASON_DRAINED => {
+            "when the machine works again, or if you want it replaced, end the drain with kubectl px uncordon"
+        },
         c::REASON_AWAITING_SPARE => "wait half a minute",
         c::REASON_REMEDIATION_BACKOFF => "the instance is replaced later, as the message says",
         c::REASON_BOOTSTRAP_FAILING => {
@@ -236,6 +235,14 @@ pub(crate) fn instance_remedy(cause: &str, proxy: &Scope) -> Remedy {
 /// The remedy for a reason of Provisioned.
 pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
     match reason {
+        c::REASON_STOPPING | c::REASON_STOPPED => {
+            "start the instance at its cloud. Otherwise it is replaced after unhealthyTimeoutSeconds, unless the proxy \
+             is drained or many are stopped"
+        },
+        c::REASON_INSTANCE_NOT_FOUND => {
+            "if the provider's credentials now belong to another account, put the old ones back. To move to that \
+             account, delete the instances in the old one"
+        },
         c::REASON_PROVISIONING => "the instance is replaced if it does not run by then",
         c::REASON_QUOTA_EXCEEDED => {
             "raise the quota, or add another zone to the pool's spec.placements. Changing the zone in its template instead \
@@ -286,7 +293,7 @@ pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
             "let both servers use the Secrets of the namespace. The message has the commands, and the operator then tries again by itself"
         },
         c::REASON_CLOUD_INIT_INVALID => {
-            "correct cloudInit as the message says. That also replaces the machines that were made from another cloudInit"
+            "correct the spec or its cloudInit as the message says. That also replaces the machines that were made from another cloudInit"
         },
         c::REASON_REPLACING
         | c::REASON_UNHEALTHY_TIMED_OUT

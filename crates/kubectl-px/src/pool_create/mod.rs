@@ -32,7 +32,7 @@ use crate::error::Error;
 use crate::finding::Scope;
 use crate::lease::flags::{SchemeFlag, scheme};
 use crate::operator_namespace::OperatorNamespace;
-use crate::probe_cost::{HEALTHY_INTERVAL_SECONDS, ProbeCost, price_of};
+use crate::probe_cost::ProbeCost;
 use crate::secret_bindings::SERVERS;
 use crate::session::{KubeFlags, Session};
 use crate::terminal::{exit_code, print, print_to_stderr};
@@ -228,17 +228,13 @@ impl CreatePool {
             "external": {"listFrom": {"secretRef": {"name": self.name, "key": "proxies"}}},
             "template": {"spec": {"mode": "External"}},
         });
-        // A printed manifest may be applied to an existing pool, which has to keep its slots and its interval.
+        // A printed manifest may be applied to an existing pool, which has to keep its slots.
         let is_new = existing.is_none() && self.dry_run != Some(DryRun::Client);
         if is_new {
             spec["template"]["spec"]["maxLeases"] = json!(SLOTS_PER_PROXY);
         }
         if let Some(price) = &self.price_per_gb {
             spec["pricePerGB"] = json!(price);
-            if is_new && price_of(price).is_some() {
-                spec["template"]["spec"]["healthCheck"]["healthyIntervalSeconds"] =
-                    json!(HEALTHY_INTERVAL_SECONDS);
-            }
         }
         if let Some(exit) = exit {
             let before = existing.map(|pool| &pool.spec.template.spec.exit);

@@ -6,8 +6,8 @@ use kube::ResourceExt;
 
 use super::grouping::{SharedProblem, Symptom, group_by_reason};
 use crate::finding::remedies::{
-    FALLBACK_REMEDY, ROLLOUT_REMEDY, ROTATION_REMEDY, ban_remedy, list_remedy, paid_time_remedy,
-    placements_remedy, requests_remedy,
+    FALLBACK_REMEDY, ROLLOUT_REMEDY, ROTATION_REMEDY, ban_remedy, list_remedy, placements_remedy,
+    requests_remedy,
 };
 use crate::finding::{Finding, Level, Remedy, Scope, Topic};
 
@@ -40,13 +40,10 @@ pub(in crate::doctor) fn check_fallback_budgets(
 /// commands can name the pool.
 fn failing_pools<'a>(pools: &'a [ProxyPool], type_: &str) -> Vec<SharedProblem<'a>> {
     // The other conditions do not matter while a pool is scaled to zero.
-    let matters_at_any_size = matches!(
-        type_,
-        c::FALLBACK_POOLS_FOUND | c::PAID_TIME_USED | c::PLACEMENTS_MET
-    );
+    let matters_at_any_size = matches!(type_, c::FALLBACK_POOLS_FOUND | c::PLACEMENTS_MET);
     let mut symptoms = Vec::new();
     for pool in pools {
-        if (matters_at_any_size || pool.spec.replicas > 0)
+        if (matters_at_any_size || pool.replicas() > 0)
             && let Some(condition) = pool.condition(type_)
             && condition.status == "False"
         {
@@ -92,10 +89,6 @@ pub(super) fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
         };
         let finding = problem.finding(level, "pools", Topic::Other);
         findings.push(finding.remedy(placements_remedy(&problem.first)));
-    }
-    for problem in failing_pools(pools, c::PAID_TIME_USED) {
-        let finding = problem.finding(Level::Warn, "pools", Topic::Other);
-        findings.push(finding.remedy(paid_time_remedy(&problem.first)));
     }
     for problem in failing_pools(pools, c::REQUESTS_VALID) {
         let finding = problem.finding(Level::Warn, "pools", Topic::Other);
