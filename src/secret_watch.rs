@@ -48,7 +48,10 @@ impl RefersToSecrets for Proxy {
             .as_ref()
             .and_then(|source| source.secret_ref.as_ref())
             .map(|reference| reference.name.clone());
+        // Only the status names the Secret of a login that the operator has chosen by default.
+        let in_status = || Some(self.status.as_ref()?.credentials_secret.clone()?.name);
         self.credentials_secret()
+            .or_else(in_status)
             .into_iter()
             .chain(cloud_init)
             .collect()

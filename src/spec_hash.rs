@@ -3,12 +3,14 @@
 //! *drift*, the instance has to be replaced.
 //!
 //! Each hash has a version. A release that hashes other fields uses another version, and stores its
-//! own hash instead of replacing the existing instances.
+//! own hash instead of replacing the existing instances. It does so only where the earlier hash still
+//! matches, because it would otherwise forget an update that is under way.
 //!
 //! `spec.scheme` is not hashed, because `cloudInit` decides which protocol an instance speaks. The
 //! field also has no default, because a default could contradict `endpoint.scheme` of an External
 //! proxy.
 
+use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{Placement, ProxySpec};
 use crawl_api::proxy_secret::ProxySecret;
 use providers::InstanceRequest;
@@ -28,7 +30,6 @@ pub(crate) enum Drift {
 
 /// Compares a stored hash with the hash of the spec.
 pub(crate) fn compare(stored: Option<&str>, wanted: &str) -> Drift {
-    let version = |hash: &str| hash.split_once(':').map(|(version, _)| version.to_owned());
     match stored {
         Some(stored) if stored == wanted => Drift::Same,
         Some(stored) if version(stored) == version(wanted) => Drift::Changed,
@@ -41,52 +42,123 @@ pub(crate) fn of_template(spec: &ProxySpec) -> String {
     versioned("v2", &spec.instance_fields())
 }
 
+/// The version of the hashes of create requests.
+const REQUEST_VERSION: &str = "v2";
+/// The version of releases up to 0.8.0. It has the same fields, but these releases neither normalised
+/// the cloud-init nor sorted its networks.
+const FIRST_REQUEST_VERSION: &str = "v1";
+
+/// What the hash of a create request covers.
+#[derive(Serialize)]
+struct HashedRequest<'a> {
+    zone: Option<&'a str>,
+    machine_type: Option<&'a str>,
+    image: Option<&'a str>,
+    network: Option<&'a str>,
+    subnetwork: Option<&'a str>,
+    spot: bool,
+    /// The owner's cloud-init with its values.
+    cloud_init: Option<&'a str>,
+    port: u16,
+    /// Whether there are credentials. Their values are hashed as part of the cloud-init.
+    auth: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    per_lease: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    built_in: Option<HashedTemplate<'a>>,
+}
+
+/// The name and the values of a built-in template, which take the place of its text.
+#[derive(Serialize)]
+struct HashedTemplate<'a> {
+    name: &'a str,
+    username: Option<&'a str>,
+    password_or_key: Option<&'a str>,
+    networks: &'a [String],
+}
+
+impl<'a> HashedRequest<'a> {
+    /// The fields of a request without a cloud-init.
+    fn bare(placement: &'a Placement, port: u16, login: Option<LoginKind>) -> Self {
+        let Placement {
+            zone,
+            machine_type,
+            image,
+            network,
+            subnetwork,
+            spot,
+        } = placement;
+        Self {
+            zone: zone.as_deref(),
+            machine_type: machine_type.as_deref(),
+            image: image.as_deref(),
+            network: network.as_deref(),
+            subnetwork: subnetwork.as_deref(),
+            spot: *spot,
+            cloud_init: None,
+            port,
+            auth: login.is_some(),
+            per_lease: login == Some(LoginKind::PerLease),
+            built_in: None,
+        }
+    }
+
+    fn of(request: &'a InstanceRequest) -> Self {
+        let InstanceRequest {
+            name: _,
+            placement,
+            cloud_init,
+            port,
+            auth,
+            allowed_cidrs,
+            built_in_template,
+            tags: _,
+        } = request;
+        let auth = auth.as_ref();
+        let built_in = built_in_template.map(|name| HashedTemplate {
+            name,
+            username: auth.and_then(ProxySecret::password).map(|it| &*it.username),
+            password_or_key: auth.map(ProxySecret::reveal),
+            networks: allowed_cidrs,
+        });
+        Self {
+            cloud_init: cloud_init.as_deref().filter(|_| built_in.is_none()),
+            built_in,
+            ..Self::bare(placement, *port, auth.map(ProxySecret::kind))
+        }
+    }
+}
+
 /// The hash of a create request, including the cloud-init with its values.
 pub(crate) fn of_request(request: &InstanceRequest) -> String {
-    #[derive(Serialize)]
-    struct Hashed<'a> {
-        zone: Option<&'a str>,
-        machine_type: Option<&'a str>,
-        image: Option<&'a str>,
-        network: Option<&'a str>,
-        subnetwork: Option<&'a str>,
-        spot: bool,
-        cloud_init: Option<&'a str>,
-        port: u16,
-        /// Whether there are credentials. Their values are hashed as part of the cloud-init.
-        auth: bool,
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
-        per_lease: bool,
-    }
-    let InstanceRequest {
-        name: _,
-        placement,
-        cloud_init,
-        port,
-        auth,
-        tags: _,
-    } = request;
-    let Placement {
-        zone,
-        machine_type,
-        image,
-        network,
-        subnetwork,
-        spot,
-    } = placement;
-    let hashed = Hashed {
-        zone: zone.as_deref(),
-        machine_type: machine_type.as_deref(),
-        image: image.as_deref(),
-        network: network.as_deref(),
-        subnetwork: subnetwork.as_deref(),
-        spot: *spot,
-        cloud_init: cloud_init.as_deref(),
-        port: *port,
-        auth: auth.is_some(),
-        per_lease: matches!(auth, Some(ProxySecret::Key(_))),
+    versioned(REQUEST_VERSION, &HashedRequest::of(request))
+}
+
+/// The hash that releases up to 0.8.0 stored for this request.
+pub(crate) fn first_version_of_request(request: &InstanceRequest) -> String {
+    versioned(FIRST_REQUEST_VERSION, &HashedRequest::of(request))
+}
+
+/// Whether a release up to 0.8.0 has stored this hash of a request.
+pub(crate) fn is_first_version(hash: &str) -> bool {
+    version(hash) == Some(FIRST_REQUEST_VERSION)
+}
+
+/// Whether `hash` may be that of the request for this spec without any cloud-init. That cannot be
+/// ruled out if its version is unknown.
+pub(crate) fn may_be_bare(hash: &str, spec: &ProxySpec) -> bool {
+    let Some(known @ (FIRST_REQUEST_VERSION | REQUEST_VERSION)) = version(hash) else {
+        return true;
     };
-    versioned("v1", &hashed)
+    let placement = spec.placement.clone().unwrap_or_default();
+    let auth = spec.auth.as_ref();
+    let has_credentials = auth.is_some_and(|auth| auth.generate || auth.secret_ref.is_some());
+    let login = has_credentials.then(|| spec.login_kind());
+    hash == versioned(known, &HashedRequest::bare(&placement, spec.port, login))
+}
+
+fn version(hash: &str) -> Option<&str> {
+    hash.split_once(':').map(|(version, _)| version)
 }
 
 /// The version, a colon, and 16 hexadecimal digits of SHA-256.
@@ -96,8 +168,12 @@ pub(crate) fn versioned(version: &str, hashed: &impl Serialize) -> String {
         reason = "strings, numbers and booleans always become JSON"
     )]
     let text = serde_json::to_vec(hashed).expect("a plain struct becomes JSON");
-    let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(text));
-    format!("{version}:{}", &digest[..16])
+    format!("{version}:{}", &digest(&text)[..16])
+}
+
+/// SHA-256 in hexadecimal digits.
+pub(crate) fn digest(bytes: &[u8]) -> String {
+    data_encoding::HEXLOWER.encode(&Sha256::digest(bytes))
 }
 
 /// A hash as the value of a provider's tag, which may not contain a colon.
@@ -119,7 +195,9 @@ mod tests {
 
     // If one of these has to change, change its version too. Otherwise the upgrade replaces every
     // instance.
-    const PLAIN_REQUEST: &str = "v1:6e44958b18f0f155";
+    const PLAIN_REQUEST: &str = "v2:6e44958b18f0f155";
+    const FIRST_PLAIN_REQUEST: &str = "v1:6e44958b18f0f155";
+    const BUILT_IN_REQUEST: &str = "v2:b3dc120a36de5263";
     const PLAIN_TEMPLATE: &str = "v2:1a52b64348a922c0";
 
     fn request() -> InstanceRequest {
@@ -129,6 +207,8 @@ mod tests {
             cloud_init: None,
             port: 3128,
             auth: None,
+            allowed_cidrs: Vec::new(),
+            built_in_template: None,
             tags: [("a".to_owned(), "b".to_owned())].into(),
         }
     }
@@ -143,6 +223,33 @@ mod tests {
     #[test]
     fn the_hash_of_a_plain_request_never_changes_within_a_version() {
         assert_eq!(of_request(&request()), PLAIN_REQUEST);
+        assert_eq!(first_version_of_request(&request()), FIRST_PLAIN_REQUEST);
+    }
+
+    #[test]
+    fn the_name_and_the_values_of_a_built_in_template_are_hashed_but_not_its_text() {
+        let hash_after = |change: fn(&mut InstanceRequest)| {
+            let mut request = InstanceRequest {
+                cloud_init: Some("text".into()),
+                auth: Some(auth("p")),
+                allowed_cidrs: vec!["10.0.0.0/8".into()],
+                built_in_template: Some("squid"),
+                ..request()
+            };
+            change(&mut request);
+            of_request(&request)
+        };
+        let with_other_text = hash_after(|request| request.cloud_init = Some("newer".into()));
+        assert_eq!(with_other_text, BUILT_IN_REQUEST);
+        let changes: [fn(&mut InstanceRequest); 4] = [
+            |request| request.built_in_template = Some("squid-allowlist"),
+            |request| request.auth = Some(auth("q")),
+            |request| request.allowed_cidrs.clear(),
+            |request| request.port = 8080,
+        ];
+        for change in changes {
+            assert_ne!(hash_after(change), BUILT_IN_REQUEST);
+        }
     }
 
     #[test]

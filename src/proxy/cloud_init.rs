@@ -9,6 +9,7 @@
 use crawl_api::logins::{LoginKind, SigningKey};
 use crawl_api::proxy::Auth;
 use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 
 /// The values of the placeholders.
 #[derive(Clone, Copy, Debug)]
@@ -23,12 +24,27 @@ pub struct Values<'a> {
     pub allowed_cidrs: &'a [String],
 }
 
+impl<'a> Values<'a> {
+    pub(super) fn new(
+        port: u16,
+        secret: Option<&'a ProxySecret>,
+        allowed_cidrs: &'a [String],
+    ) -> Self {
+        Self {
+            port,
+            credentials: secret.and_then(ProxySecret::password),
+            lease_key: secret.and_then(ProxySecret::key),
+            allowed_cidrs,
+        }
+    }
+}
+
 /// Why the placeholders cannot be filled in.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
     #[error(
         "cloudInit is empty, and an instance without a configuration runs no proxy: fill it in, or leave \
-         cloudInit out if the image has a proxy"
+         cloudInit out"
     )]
     Empty,
     #[error(
@@ -64,7 +80,7 @@ pub enum TemplateError {
     Unusable(&'static str, &'static str),
     /// The proxy server of this template cannot be configured with these credentials.
     #[error(
-        "cloudInit needs a {0} of letters, digits, dots, underscores and dashes \
+        "the cloud-init template needs a {0} of letters, digits, dots, underscores and dashes \
          ({{{{proxy.{0}Plain}}}}), and the one in the Secret has other characters: change it, or use a \
          template whose server accepts any {0}"
     )]
@@ -81,6 +97,14 @@ const CLOSE: &str = "}}";
 const PASSWORD_PLACEHOLDER: &str = "{{proxy.password";
 const USERNAME_PLACEHOLDER: &str = "{{proxy.username";
 const KEY_PLACEHOLDER: &str = "{{proxy.leaseKeyBase64}}";
+
+/// Removes the differences that editors make: each line ends with a line feed, and no blank line follows the last one.
+pub(super) fn normalise(template: &str) -> String {
+    let text = template.replace("\r\n", "\n").replace('\r', "\n");
+    let (content, blank) = text.split_at(text.trim_ascii_end().len());
+    let rest_of_line = blank.split('\n').next().unwrap_or_default();
+    format!("{content}{rest_of_line}\n")
+}
 
 /// Checks that the server of a template can check this kind of login.
 ///

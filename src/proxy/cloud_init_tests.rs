@@ -322,21 +322,31 @@ fn no_sample_creates_an_open_proxy() {
             continue;
         }
         let sample = path.display();
+        managed.push(path.file_stem().unwrap().to_str().unwrap().to_owned());
+        let Some(cloud_init) = spec.cloud_init else {
+            // The default image gets a built-in template, and none of those is open.
+            let image = spec.placement.and_then(|placement| placement.image);
+            assert_eq!(image, None, "{sample}");
+            continue;
+        };
+        let name = cloud_init.secret_ref.unwrap().name;
+        assert!(TEMPLATES.contains(&name.as_str()), "{sample}");
         let auth = spec.auth.unwrap_or_else(|| panic!("{sample} has no auth"));
-        let source = spec
-            .cloud_init
-            .and_then(|source| source.secret_ref)
-            .unwrap_or_else(|| panic!("{sample} has no cloudInit"));
-        if source.name == ALLOWLIST {
-            assert!(check_networks(&auth.allowed_cidrs).is_ok(), "{sample}");
-        } else {
-            let asks_for_credentials = TEMPLATES.contains(&source.name.as_str());
-            assert!(asks_for_credentials, "{sample}");
-            let has_credentials = auth.generate || auth.secret_ref.is_some();
-            assert!(has_credentials, "{sample}");
-        }
-        managed.push(source.name);
+        assert!(auth.generate || auth.secret_ref.is_some(), "{sample}");
     }
     managed.sort();
-    assert_eq!(managed, ["dante", "squid", ALLOWLIST]);
+    assert_eq!(managed, ["proxy_allowlist", "proxy_gcp", "proxy_socks5"]);
+}
+
+#[test]
+fn line_ends_and_blank_lines_at_the_end_are_normalised() {
+    for written in [
+        "a\n\n b \n",
+        "a\n\n b ",
+        "a\r\n\r\n b \r\n",
+        "a\r\r b \r",
+        "a\n\n b \n\n \t\n  ",
+    ] {
+        assert_eq!(normalise(written), "a\n\n b \n", "{written:?}");
+    }
 }

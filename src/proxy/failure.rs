@@ -14,7 +14,7 @@ pub enum Error {
 
 /// A provider call failed, or a Secret cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ProvisioningFailure {
+pub(crate) struct ProvisioningFailure {
     pub source: Source,
     pub class: ErrorClass,
     /// The reason of the condition Provisioned.
@@ -27,7 +27,7 @@ pub(super) struct ProvisioningFailure {
 
 /// What has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Provider,
     /// A Secret is missing, unreadable or invalid. The backoff ends as soon as a pass can read it.
     Secret,

@@ -50,7 +50,7 @@ impl InstanceCredentials {
     }
 
     /// Reads the credentials from their copy. Returns `None` unless the copy was made for this Proxy.
-    fn from_copy(proxy: &Proxy, copy: &Secret) -> Option<Self> {
+    pub(super) fn from_copy(proxy: &Proxy, copy: &Secret) -> Option<Self> {
         Some(Self {
             secret: proxy_credentials::original_of(copy, &proxy.uid()?)?,
             request_hash: copy.annotations().get(names::ANNOTATION_SPEC_HASH)?.clone(),

@@ -24,11 +24,13 @@ mod status;
 // Shared by the steps.
 mod attempt;
 mod boot;
+mod built_in;
 pub mod cloud_init;
 mod cloud_init_errors;
 mod context;
 mod drain;
 mod dry_run;
+mod equivalent_hash;
 mod failure;
 mod first_probe;
 mod generated_secret;
@@ -60,3 +62,4 @@ pub use self::controller::{error_policy, reconcile};
 pub use self::failure::Error;
 pub(crate) use self::naming::{identity_tags, tag_value};
 pub(crate) use self::own_metadata::has_lost_finalizer;
+pub(crate) use self::read::keeps_machine;

@@ -39,15 +39,21 @@ pub(super) async fn restore(ctx: &Context, proxy: &Proxy) -> Result<bool, Error>
     Ok(true)
 }
 
-/// Reads the hash from the tags of the instance, if the Proxy lacks it. After a failed call, a
-/// later reconciliation tries again.
+/// Reads the hash from the status or else from the tags of the instance, if the Proxy lacks it.
+/// After a failed call, a later reconciliation tries again.
 async fn read_lost_hash(ctx: &Context, proxy: &Proxy) -> Option<String> {
     let id = object::provider_id(proxy)?;
     let has_hash = proxy
         .annotations()
         .contains_key(names::ANNOTATION_SPEC_HASH);
+    if has_hash || object::is_deleting(proxy) {
+        return None;
+    }
+    if let Some(hash) = &proxy.status.as_ref()?.spec_hash {
+        return Some(hash.clone());
+    }
     let backs_off = ctx.in_memory.backoff(proxy, ctx.clock.elapsed()).is_some();
-    if has_hash || backs_off || object::is_deleting(proxy) {
+    if backs_off {
         return None;
     }
     let found = ctx.provider_of(proxy)?.get(id).await.ok()?;

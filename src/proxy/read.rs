@@ -8,6 +8,7 @@
 //! list of all instances of this cluster at one provider. A *search* is a call for one Proxy alone.
 
 mod console;
+mod not_found;
 mod request;
 
 use std::time::Duration;
@@ -19,6 +20,7 @@ use kube::ResourceExt;
 use providers::{Instance, InstanceState, Lookup, Middleware, Provider, Tags};
 
 use self::console::read_cloud_init_error;
+pub(crate) use self::request::keeps_machine;
 use self::request::{Secrets, build_request, is_member_with_instance, read_secrets};
 use super::context::Context;
 use super::drain::{self, Drain};
@@ -92,7 +94,6 @@ async fn read_except_drain(
         drain,
         verdict: ctx.health.verdict(&proxy.uid().unwrap_or_default()),
         probe_target: ctx.health.probe_target(&proxy.spec.health_check),
-        unpaused_for: ctx.in_memory.unpaused_for(proxy, ctx.clock.elapsed()),
         auth,
         secrets_failure,
         ..Observed::empty(mode)
@@ -101,8 +102,13 @@ async fn read_except_drain(
     let abandoning = deleting && proxy.spec.deletion_policy == DeletionPolicy::Abandon;
     let compares_instance = mode == ReconcileMode::Managed || is_member_with_instance(proxy);
     let can_build_request = provider.is_some() && observed.secrets_failure.is_none();
-    if compares_instance && can_build_request && !deleting {
-        observed.request = build_request(ctx, proxy, cloud_init, &observed.auth);
+    if compares_instance
+        && can_build_request
+        && !deleting
+        && let Some((request, equivalent)) = build_request(ctx, proxy, cloud_init, &observed.auth)
+    {
+        observed.request = Some(request);
+        observed.equivalent_hash = equivalent;
     }
     if let Some(provider) = provider
         && mode == ReconcileMode::Managed
@@ -114,6 +120,8 @@ async fn read_except_drain(
             observed.read_failure = Some(failure);
         }
     }
+    observed.watched_for = watch(ctx, proxy, &observed);
+    observed.still_answers = not_found::still_answers(ctx, proxy, &observed, now).await;
     observed.instance_credentials = instance_credentials::read(ctx, proxy, &observed).await;
     if let Some(provider) = provider {
         observed.default_machine_type = provider.default_machine_type().map(str::to_owned);
@@ -122,6 +130,17 @@ async fn read_except_drain(
             read_cloud_init_error(ctx, proxy, provider, &observed, now).await;
     }
     Ok(observed)
+}
+
+/// Records the state of the instance, and returns the value of [`Observed::watched_for`].
+fn watch(ctx: &Context, proxy: &Proxy, observed: &Observed) -> Duration {
+    if instance::is_excused(proxy, observed) {
+        ctx.in_memory.stop_watching(proxy);
+        return Duration::ZERO;
+    }
+    let is_starting = observed.instance.as_ref().map(instance::is_starting);
+    ctx.in_memory
+        .watched_for(proxy, is_starting, ctx.clock.elapsed())
 }
 
 /// Adds what the provider says of the instance to `observed`.
@@ -202,7 +221,7 @@ async fn read_instance(
     }
     let tags = cluster_tag(ctx);
     let max_age = max_cache_age(ctx, proxy);
-    let lookup = if proxy.endpoint().is_some() {
+    let lookup = if object::is_polled_rarely(proxy) {
         provider.get_cached(id, &tags, max_age).await?
     } else {
         provider.get_starting(id, &tags, max_age).await?
@@ -267,7 +286,7 @@ const MAX_CACHE_AGE: Duration = Duration::from_secs(5);
 /// pass sees the list of the one before.
 fn max_cache_age(ctx: &Context, proxy: &Proxy) -> Duration {
     let polls = &ctx.settings.polls;
-    let poll = if proxy.endpoint().is_some() {
+    let poll = if object::is_polled_rarely(proxy) {
         polls.drift
     } else {
         polls.provisioning

@@ -20,15 +20,26 @@ const MAX_READ_INTERVAL: Duration = Duration::from_mins(9);
 pub(super) struct SecretReader<'a> {
     ctx: &'a Context,
     proxy: &'a Proxy,
+    may_reuse: bool,
     /// The Secrets that came from the cache.
     reused: Vec<Arc<Secret>>,
 }
 
 impl<'a> SecretReader<'a> {
     pub(super) fn new(ctx: &'a Context, proxy: &'a Proxy) -> Self {
+        let has_running_instance = proxy.is_managed() && proxy.endpoint().is_some();
+        Self {
+            may_reuse: has_running_instance,
+            ..Self::without_cache(ctx, proxy)
+        }
+    }
+
+    /// A reader that gets each Secret from the API server.
+    pub(super) fn without_cache(ctx: &'a Context, proxy: &'a Proxy) -> Self {
         Self {
             ctx,
             proxy,
+            may_reuse: false,
             reused: Vec::new(),
         }
     }
@@ -57,8 +68,7 @@ impl<'a> SecretReader<'a> {
     }
 
     fn cached(&self, name: &str) -> Option<Arc<Secret>> {
-        let has_running_instance = self.proxy.is_managed() && self.proxy.endpoint().is_some();
-        if !has_running_instance {
+        if !self.may_reuse {
             return None;
         }
         // The next chance to read the Secret comes with the next poll.

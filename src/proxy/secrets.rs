@@ -26,6 +26,7 @@ use rand::RngExt;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
 
+use super::built_in::{self, Template};
 use super::cloud_init::{self, TemplateError, Values};
 use super::failure::{ProvisioningFailure, Source};
 use super::generated_secret::{self, Origin};
@@ -176,35 +177,61 @@ fn is_rotation_due(proxy: &Proxy, secret: &Secret, now: Timestamp) -> bool {
     })
 }
 
-/// Reads the cloud-init of a proxy and fills in its placeholders. Returns `None` if the spec has
-/// none. While the credentials do not exist yet, it returns the template unchanged, and no
+/// The cloud-init of a Proxy.
+pub(super) struct CloudInitText {
+    /// The template as it was read.
+    pub source: String,
+    /// The normalised template with its placeholders filled in. This is what the instance gets.
+    pub rendered: String,
+    /// The name of the template, if it is a built-in one.
+    pub built_in_template: Option<&'static str>,
+}
+
+/// Reads the cloud-init of a proxy, unless it gets a built-in template, and fills in its placeholders.
+/// Returns `None` if it has neither. While the credentials do not exist yet, the placeholders stay, and no
 /// instance is created from that, because [`ProxyAuth::must_be_generated`] is true.
 pub(super) async fn read_cloud_init(
     reader: &mut SecretReader<'_>,
     proxy: &Proxy,
     auth: &ProxyAuth,
-) -> Result<Option<String>, ProvisioningFailure> {
-    let Some(template) = read_template(reader, proxy).await? else {
+    built_in: Option<&'static Template>,
+) -> Result<Option<CloudInitText>, ProvisioningFailure> {
+    let source = if let Some(template) = built_in {
+        built_in::check(&proxy.spec).map_err(invalid_cloud_init)?;
+        template.text.to_owned()
+    } else if let Some(text) = read_template(reader, proxy).await? {
+        text
+    } else {
         return Ok(None);
     };
-    let invalid =
-        |error: TemplateError| failure(conditions::REASON_CLOUD_INIT_INVALID, error.to_string());
+    let template = cloud_init::normalise(&source);
     // This is checked before credentials are generated, because an instance whose credentials are
     // of another kind is replaced.
-    cloud_init::check_logins(&template, proxy.spec.login_kind()).map_err(invalid)?;
-    // A later reconciliation fills in the placeholders, after the credentials were generated.
-    if matches!(auth, ProxyAuth::NotGenerated | ProxyAuth::Unusable(_)) {
-        return Ok(Some(template));
-    }
-    let allowed_cidrs = proxy.spec.auth.as_ref().map(|auth| &auth.allowed_cidrs);
-    let values = Values {
-        port: proxy.spec.port,
-        credentials: auth.credentials().and_then(ProxySecret::password),
-        lease_key: auth.credentials().and_then(ProxySecret::key),
-        allowed_cidrs: allowed_cidrs.map_or(&[], Vec::as_slice),
+    cloud_init::check_logins(&template, proxy.spec.login_kind()).map_err(invalid_cloud_init)?;
+    let rendered = if matches!(auth, ProxyAuth::NotGenerated | ProxyAuth::Unusable(_)) {
+        template
+    } else {
+        let networks = sorted_networks(proxy);
+        let values = Values::new(proxy.spec.port, auth.credentials(), &networks);
+        cloud_init::render(&template, &values).map_err(invalid_cloud_init)?
     };
-    let rendered = cloud_init::render(&template, &values).map_err(invalid)?;
-    Ok(Some(rendered))
+    Ok(Some(CloudInitText {
+        source,
+        rendered,
+        built_in_template: built_in.map(|template| template.name),
+    }))
+}
+
+/// `auth.allowedCIDRs` in the order in which an instance gets them, whatever their order in the spec is.
+pub(super) fn sorted_networks(proxy: &Proxy) -> Vec<String> {
+    let auth = proxy.spec.auth.iter();
+    let mut networks: Vec<_> = auth.flat_map(|auth| auth.allowed_cidrs.clone()).collect();
+    networks.sort();
+    networks
+}
+
+fn invalid_cloud_init(error: impl std::error::Error) -> ProvisioningFailure {
+    failure(conditions::REASON_CLOUD_INIT_INVALID, error.to_string())
 }
 
 /// Returns the cloud-init with its placeholders, from the spec or from the Secret that the spec names.
@@ -245,8 +272,7 @@ pub(super) fn check_key_delivery(
     let auth = proxy.spec.auth.as_ref();
     let generates_key = auth.is_some_and(|auth| auth.per_lease && auth.generate);
     if generates_key && proxy.spec.cloud_init.is_none() && !provider.runs_proxy_itself() {
-        let message = TemplateError::CannotCheckLogins.to_string();
-        return Err(failure(conditions::REASON_CLOUD_INIT_INVALID, message));
+        return Err(invalid_cloud_init(TemplateError::CannotCheckLogins));
     }
     Ok(())
 }

@@ -151,6 +151,8 @@ fn use_clouds(env: &mut Environment, ec2: &FakeCloud, ocean: &FakeCloud, folder:
 async fn run_pool(seed: u64) {
     let namespace = format!("two-clouds-{seed}").leak();
     let mut env = Environment::on(cluster_with_lease_apiserver().await, namespace).await;
+    env.allow_secrets();
+    env.allow_secrets_for_leases();
     let mut spec = pool_spec(2);
     let port = spec.template.spec.port.to_string();
     let ec2 = FakeCloud::start("ec2", &["--proxy-port", &port]).await;

@@ -224,7 +224,7 @@ async fn no_open_proxy_is_created() {
 /// reconciled at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_proxy_is_tried_again_when_the_clouds_credentials_change() {
-    let mut env = Environment::new("provider-key").await;
+    let mut env = env("provider-key").await;
     let fake = FakeGce::start(&[]).await;
     fake.accept_keys(&["key-2"]).await;
     let key = env.cluster.dir().join("key.json");

@@ -36,7 +36,7 @@ async fn a_managed_proxy_becomes_ready_then_nothing_is_written_until_it_is_delet
     assert!(probed.ip().is_loopback(), "the echo target is probed");
     assert_eq!(status.observed_generation, Some(1));
     assert_eq!(found.finalizers(), [names::FINALIZER_INSTANCE]);
-    assert!(found.annotations()[names::ANNOTATION_SPEC_HASH].starts_with("v1:"));
+    assert!(found.annotations()[names::ANNOTATION_SPEC_HASH].starts_with("v2:"));
     let endpoint = found.endpoint().unwrap().clone();
     TcpStream::connect((endpoint.host.as_str(), endpoint.port)).unwrap();
 
@@ -235,9 +235,9 @@ async fn a_preempted_instance_is_replaced() {
     let env = Environment::new("preempted").await;
     let _operator = env.operator();
     let proxies = env.proxies();
-    let first = env
-        .create_ready_proxy("p", ProxySpec::managed("local"))
-        .await;
+    let mut spec = ProxySpec::managed("local");
+    spec.placement.get_or_insert_default().spot = true;
+    let first = env.create_ready_proxy("p", spec).await;
     let (zone, id) = zone_and_id(&first);
     env.cloud.client.preempt(&zone, &id).await.unwrap();
     wait_until(&proxies, "p", "another instance", replaced(&first)).await;

@@ -42,6 +42,7 @@ async fn count_droplets(fake: &FakeDigitalOcean) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kill_during_a_create_with_lagging_tags_doubles_and_leaks_nothing() {
     let mut env = Environment::new("digitalocean").await;
+    env.allow_secrets();
     let fake = FakeDigitalOcean::start(&["--proxy-port", "3131"]).await;
     let mut entry = account("ocean", &fake.url, env.cluster.dir());
     entry["callsPerHour"] = json!(100_000_000);
@@ -100,6 +101,7 @@ async fn a_kill_during_a_create_with_lagging_tags_doubles_and_leaks_nothing() {
 #[ignore = "it takes 15 minutes; `make test-digitalocean-limits` runs it"]
 async fn a_pool_of_100_stays_within_the_rate_limits_with_default_settings() {
     let mut env = Environment::new("hundred-droplets").await;
+    env.allow_secrets();
     let fake = FakeDigitalOcean::start(&["--proxy-port", "3132"]).await;
     let entry = account("local", &fake.url, env.cluster.dir());
     use_provider(&mut env, &entry);

@@ -24,6 +24,7 @@ fn managed(placement: Placement) -> ProxySpec {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_on_hetzner_cloud_is_created_replaced_and_deleted() {
     let mut env = Environment::new("hetzner").await;
+    env.allow_secrets();
     let fake = FakeHetzner::start(&["--proxy-port", &PORT.to_string()]).await;
     let token = env.cluster.dir().join("hetzner-token");
     std::fs::write(&token, "a-secret-token\n").unwrap();

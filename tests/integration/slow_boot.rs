@@ -1,7 +1,6 @@
 //! Tests that a pool raises no alarm while its instances boot slowly: they have an address long before their proxies listen, and
 //! stay visible after a delete.
 
-use std::path::Path;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
@@ -19,11 +18,9 @@ use runtime_kit::{Clock, SystemClock};
 use serde_json::{Value, json};
 
 use crate::provider_contract::ec2_moto::{documented_actions, run_boto, start_moto};
-use crate::support::fake_cloud::{FakeCloud, without_limits};
-use crate::support::fake_gce::key_file;
+use crate::support::fake_cloud::{FakeCloud, account_of, without_limits};
 use crate::support::{
-    Environment, Operator, TIMEOUT, cluster_with_lease_apiserver, create, fake_digitalocean,
-    fake_ec2, patch,
+    Environment, Operator, TIMEOUT, cluster_with_lease_apiserver, create, fake_ec2, patch,
 };
 
 /// How fast the cloud and the operator of a test are.
@@ -212,27 +209,6 @@ async fn slow_down(fake: &FakeCloud, delays: [u64; 3]) {
     let settings =
         json!({"listenMilliseconds": listen_milliseconds, "stopMilliseconds": stop_milliseconds});
     fake.apply(json!({"settings": settings})).await;
-}
-
-/// Returns the entry of the providers file for the fake at `url`, and writes its credentials into `dir`. Whichever fake it
-/// is, the provider has the name `cloud`, which the pool's template uses.
-fn account_of(cloud: &str, url: &str, dir: &Path) -> Value {
-    let key = dir.join("key");
-    match cloud {
-        "ec2" => fake_ec2::account("cloud", url, dir),
-        "digitalocean" => fake_digitalocean::account("cloud", url, dir),
-        "hetzner" => {
-            std::fs::write(&key, "token").unwrap();
-            let block = json!({"tokenFile": key, "locations": ["fsn1"], "endpoint": url});
-            json!({"name": "cloud", "type": "hetzner", "hetzner": block})
-        },
-        "gce" => {
-            std::fs::write(&key, key_file("key-1")).unwrap();
-            let block = json!({"project": "p-1", "zones": ["europe-west1-b"], "credentialsFile": key, "endpoint": url});
-            json!({"name": "cloud", "type": "gcp", "gcp": block})
-        },
-        other => panic!("unknown cloud {other}"),
-    }
 }
 
 /// The name under which a fake counts the calls that delete an instance.

@@ -220,6 +220,8 @@ mod tests {
                 username: "u".into(),
                 password: "correct horse".into(),
             })),
+            allowed_cidrs: Vec::new(),
+            built_in_template: None,
             tags: Tags::new(),
         };
         let shown = |cause: &str| {

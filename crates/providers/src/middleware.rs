@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use crawl_api::names;
-use crawl_api::proxy::WholeHours;
+use crawl_api::proxy::{Placement, WholeHours};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts, Registry};
@@ -392,6 +392,10 @@ impl Provider for Middleware {
         self.inner.default_machine_type()
     }
 
+    fn has_default_image(&self, placement: &Placement) -> bool {
+        self.inner.has_default_image(placement)
+    }
+
     fn runs_proxy_itself(&self) -> bool {
         self.inner.runs_proxy_itself()
     }
@@ -410,7 +414,6 @@ mod tests {
     use std::pin::pin;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use crawl_api::proxy::Placement;
     use futures::poll;
     use runtime_kit::SteppedClock;
 
@@ -661,6 +664,8 @@ mod tests {
             cloud_init: None,
             port: 3128,
             auth: None,
+            allowed_cidrs: Vec::new(),
+            built_in_template: None,
             tags: Tags::from([(names::TAG_PROXY_UID.into(), "uid-a".into())]),
         };
         let mut calls = 0;

@@ -91,6 +91,8 @@ impl Provider for Mock {
             cloud_init,
             port,
             auth,
+            allowed_cidrs: _,
+            built_in_template: _,
             tags,
         } = request;
         let zone = placement.zone.as_ref().unwrap_or(&self.default_zone);

@@ -89,6 +89,12 @@ pub trait Provider: Send + Sync {
         None
     }
 
+    /// Whether this placement and the provider's configuration result in the image that the provider
+    /// has by default. That image must be able to run the operator's templates for squid.
+    fn has_default_image(&self, _placement: &Placement) -> bool {
+        false
+    }
+
     /// Whether each instance is a proxy with the credentials of its request, even without a cloud-init.
     fn runs_proxy_itself(&self) -> bool {
         false
@@ -198,6 +204,10 @@ pub struct InstanceRequest {
     /// The password that clients of the proxy need, or the key with which it checks their logins.
     /// The cloud-init already has it.
     pub auth: Option<ProxySecret>,
+    /// The networks from which clients may connect, in sorted order. The cloud-init already has them.
+    pub allowed_cidrs: Vec<String>,
+    /// The name of the operator's template, if the cloud-init was made from one.
+    pub built_in_template: Option<&'static str>,
     pub tags: Tags,
 }
 

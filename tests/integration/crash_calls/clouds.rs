@@ -221,6 +221,8 @@ impl Cloud for Gce {
         });
         let mut proxy = proxy(name, spec);
         proxy.spec.health_check.interval_seconds = 3600;
+        // With a list of networks, the built-in template needs no Secret.
+        proxy.spec.auth.get_or_insert_default().allowed_cidrs = vec!["127.0.0.0/8".into()];
         proxy
     }
 

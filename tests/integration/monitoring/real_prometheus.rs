@@ -136,6 +136,7 @@ async fn start_pool(env: &Environment, prometheus: &Prometheus) {
     let mut spec = pool_spec(2);
     spec.template.spec.port = 3129;
     spec.template.spec.max_leases = 1;
+    spec.template.spec.unhealthy_timeout_seconds = 10;
     spec.price_per_gb = Some("4".into());
     spec.budget_per_day = Some("20".into());
     create(&env.pools(), &ProxyPool::new("eu", spec)).await;
@@ -152,6 +153,8 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
     let mut env = Environment::on(cluster_with_lease_apiserver().await, NAMESPACE).await;
     let cloud = FakeHetzner::start(&["--proxy-port", "3129"]).await;
     use_cloud(&mut env, &cloud);
+    env.allow_secrets();
+    env.allow_secrets_for_leases();
     env.set_flag("--controllers", "proxies,autoscalers");
     // No alert and no panel may need the series of single proxies.
     let operator = env.operator_with(&["--no-leader-elect", "--quota-retry=1s", POOLS_ONLY]);
@@ -177,7 +180,7 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
 }
 
 async fn a_stopped_server_counts_as_one_replacement(cloud: &FakeHetzner, prometheus: &Prometheus) {
-    let replacements = format!("proxy_operator_replacements_total{{{POOL}, cause='Preempted'}}");
+    let replacements = format!("proxy_operator_replacements_total{{{POOL}, cause='UnhealthyTimedOut'}}");
     prometheus
         .wait_for_series(&format!("{replacements} == 0"))
         .await;

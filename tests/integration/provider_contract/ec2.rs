@@ -359,14 +359,13 @@ async fn the_check_names_the_remedy_for_each_mistake() {
 }
 
 #[tokio::test]
-async fn a_closed_port_and_an_open_relay_get_a_warning() {
+async fn a_closed_port_gets_a_warning() {
     let fixture = Ec2Fixture::start().await;
     // `wanted` is a part of the expected warning, or `None` for no warning.
     for (group, port, has_password, wanted) in [
         (GROUP, 3128, false, None),
         (GROUP, 80, true, Some("opens port 80")),
         (CLOSED_GROUP, 3128, true, Some("opens port 3128")),
-        (OPEN_GROUP, 3128, false, Some("to everybody")),
         (OPEN_GROUP, 3128, true, None),
     ] {
         let keys = one_region(group, &subnet(ZONES[0]));
@@ -385,6 +384,28 @@ async fn a_closed_port_and_an_open_relay_get_a_warning() {
             (warning, wanted) => assert_eq!(warning.as_deref(), wanted),
         }
     }
+    fixture.finish().await;
+}
+
+#[tokio::test]
+async fn an_open_proxy_is_refused_before_it_is_bought() {
+    let fixture = Ec2Fixture::start().await;
+    let keys = one_region(OPEN_GROUP, &subnet(ZONES[0]));
+    let provider = fixture.provider_with(keys).await;
+    let admitting = |networks: &str| {
+        let mut request = request("a");
+        request.allowed_cidrs = networks.split_whitespace().map(str::to_owned).collect();
+        request
+    };
+    for networks in ["", "0.0.0.0/0", "0.0.0.0/1 128.0.0.0/1"] {
+        let error = provider.create(&admitting(networks)).await.unwrap_err();
+        assert_eq!(error.class(), ErrorClass::Invalid);
+        assert!(error.to_string().contains("auth.allowedCIDRs"), "{error}");
+    }
+    assert_eq!(fixture.count_created().await, 0);
+    let limited = admitting("198.51.100.0/24");
+    provider.create(&limited).await.unwrap();
+    assert_eq!(fixture.count_created().await, 1);
     fixture.finish().await;
 }
 

@@ -158,6 +158,8 @@ pub(crate) fn request(name: &str) -> InstanceRequest {
         cloud_init: Some("#cloud-config\npackages: [squid]\n".into()),
         port: 3128,
         auth: None,
+        allowed_cidrs: Vec::new(),
+        built_in_template: None,
         tags: tags("cluster-1", &format!("uid-{name}")),
     }
 }

@@ -18,7 +18,8 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::support::program;
+use crate::support::fake_gce::key_file;
+use crate::support::{fake_digitalocean, fake_ec2, program};
 
 /// An instance that exists or has been deleted.
 #[derive(Clone, Debug, Deserialize)]
@@ -27,6 +28,27 @@ pub(crate) struct CloudInstance {
     pub(crate) created: Timestamp,
     /// `None` while it exists.
     pub(crate) deleted: Option<Timestamp>,
+}
+
+/// Returns the entry of the providers file for the fake at `url`, and writes its credentials into `dir`. Whichever fake it
+/// is, the provider has the name `cloud`.
+pub(crate) fn account_of(cloud: &str, url: &str, dir: &Path) -> Value {
+    let key = dir.join("key");
+    match cloud {
+        "ec2" => fake_ec2::account("cloud", url, dir),
+        "digitalocean" => fake_digitalocean::account("cloud", url, dir),
+        "hetzner" => {
+            std::fs::write(&key, "token").unwrap();
+            let block = json!({"tokenFile": key, "locations": ["fsn1"], "endpoint": url});
+            json!({"name": "cloud", "type": "hetzner", "hetzner": block})
+        },
+        "gce" => {
+            std::fs::write(&key, key_file("key-1")).unwrap();
+            let block = json!({"project": "p-1", "zones": ["europe-west1-b"], "credentialsFile": key, "endpoint": url});
+            json!({"name": "cloud", "type": "gcp", "gcp": block})
+        },
+        other => panic!("unknown cloud {other}"),
+    }
 }
 
 /// Lifts the rate limits of an entry of the providers file, and shortens its consistency delay.

@@ -188,8 +188,8 @@ impl Proxy {
         in_status.unwrap_or_default()
     }
 
-    /// The Secret in the proxy's namespace that holds its `username` and `password`, if it has
-    /// credentials.
+    /// The Secret in the proxy's namespace that holds its `username` and `password`, if its spec asks
+    /// for credentials. `status.credentialsSecret` also names those that the operator has chosen by default.
     pub fn credentials_secret(&self) -> Option<String> {
         let auth = self.spec.auth.as_ref()?;
         match &auth.secret_ref {

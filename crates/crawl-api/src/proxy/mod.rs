@@ -7,6 +7,7 @@ mod boot;
 pub mod health_check;
 pub mod instance_fields;
 mod methods;
+mod networks;
 pub mod parts;
 pub mod status;
 #[cfg(test)]
@@ -26,8 +27,8 @@ pub use self::parts::{
     Auth, CloudInit, Exit, ExitMode, ExitSession, Placement, SecretKeyRef, SecretRef,
 };
 pub use self::status::{
-    CreateAttempt, InstanceFailure, Phase, ProxyStatus, SecretVersion, Termination,
-    TerminationCause,
+    BuiltInTemplate, CreateAttempt, InstanceFailure, Phase, ProxyStatus, SecretVersion,
+    Termination, TerminationCause,
 };
 use crate::endpoint::{Endpoint, Scheme};
 
@@ -163,7 +164,8 @@ pub struct ProxySpec {
     /// change replaces the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
-    /// First-boot configuration of a managed instance. A change replaces the instance.
+    /// First-boot configuration of a managed instance. Without it, an instance with its cloud's default image gets the
+    /// operator's template for squid. Another text replaces the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cloud_init: Option<CloudInit>,
     /// The scheme of the proxy that cloudInit installs on a managed instance: http, https or socks5.
@@ -180,7 +182,8 @@ pub struct ProxySpec {
     #[serde(default = "default_max_leases")]
     #[schemars(range(min = 0, max = 100_000), transform = remove_default)]
     pub max_leases: i32,
-    /// Credentials for the proxy, and the networks that may use it.
+    /// Credentials for the proxy, and the networks that may use it. Without them, an instance with the operator's
+    /// template checks a login for each lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<Auth>,
     /// The requests that are sent through the proxy to test it.
@@ -189,7 +192,8 @@ pub struct ProxySpec {
     /// Whether the proxy gets no new leases. Existing leases stay.
     #[serde(default)]
     pub cordoned: bool,
-    /// Whether the proxy gets no new leases and its existing leases end within drainTimeoutSeconds.
+    /// Whether the proxy gets no new leases and its existing leases end within drainTimeoutSeconds. Its instance is not
+    /// replaced for being unhealthy or stopped meanwhile.
     #[serde(default)]
     pub drain: bool,
     /// Whether the operator changes neither the object nor its instance. Probes continue. A deletion waits
@@ -205,7 +209,7 @@ pub struct ProxySpec {
     #[serde(default = "default_provisioning_timeout")]
     #[schemars(range(min = 1, max = 86_400))]
     pub provisioning_timeout_seconds: u32,
-    /// How long a running instance may be unhealthy, in seconds. After that it is replaced.
+    /// How long an instance may be unhealthy, or stopped without `spot`, in seconds. After that it is replaced.
     #[serde(default = "default_unhealthy_timeout")]
     #[schemars(range(min = 1, max = 604_800))]
     pub unhealthy_timeout_seconds: u32,

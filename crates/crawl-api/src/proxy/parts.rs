@@ -223,7 +223,7 @@ pub struct CloudInit {
     #[schemars(length(max = 65536))]
     #[x_kube(
         validation = Rule::new("self.trim() != ''")
-            .message("inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out if the image has a proxy")
+            .message("inline is empty, and an instance without a configuration runs no proxy: fill it in, or leave cloudInit out")
     )]
     pub inline: Option<String>,
     /// A key of a Secret in the same namespace that holds the configuration. The Secret needs the label
@@ -281,8 +281,8 @@ pub struct Auth {
     #[serde(default)]
     pub generate: bool,
     /// Whether each lease gets its own login, which the machine refuses once the lease has ended or moved. Otherwise all
-    /// holders get the same password. The machine needs the template squid-per-lease.yaml, or its script. A change replaces
-    /// the instance.
+    /// holders get the same password. A cloudInit of your own needs the script of the template squid-per-lease.yaml.
+    /// Another kind of login replaces the instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub per_lease: bool,
     /// Maximum age of generated credentials, in seconds. After that the operator replaces the instance and its
@@ -314,6 +314,6 @@ impl Auth {
 
     /// Whether a server that admits only these networks keeps a part of the Internet out.
     pub fn restricts_clients(networks: &[String]) -> bool {
-        !networks.is_empty() && !networks.iter().any(|network| network.ends_with("/0"))
+        !networks.is_empty() && !super::networks::cover_internet(networks)
     }
 }

@@ -33,7 +33,7 @@ pub enum Phase {
     Provisioning,
     /// It can be leased.
     Ready,
-    /// It has an address, but probes fail.
+    /// Its probes fail, or its instance is stopped.
     Unhealthy,
     /// It has an address, but gets no new leases because `spec.cordoned` is set or it is surplus in its pool.
     Cordoned,
@@ -86,7 +86,7 @@ impl Phase {
 pub enum TerminationCause {
     /// It did not run within `spec.provisioningTimeoutSeconds`.
     ProvisioningTimedOut,
-    /// It was unhealthy for longer than `spec.unhealthyTimeoutSeconds`.
+    /// It was unhealthy or stopped for longer than `spec.unhealthyTimeoutSeconds`.
     UnhealthyTimedOut,
     /// The provider gave it the address of an instance that had failed shortly before.
     AddressReissued,
@@ -176,6 +176,20 @@ pub struct SecretVersion {
     pub resource_version: String,
 }
 
+/// The template of the operator from which an instance was created.
+#[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct BuiltInTemplate {
+    /// squid-per-lease, squid or squid-allowlist.
+    pub name: String,
+    /// A hash of the template's text. Absent if it is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// Whether a new instance would get another version. The operator replaces no instance for that reason.
+    #[serde(default)]
+    pub outdated: bool,
+}
+
 /// The observed state of a Proxy.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
@@ -219,6 +233,13 @@ pub struct ProxyStatus {
         skip_serializing_if = "Option::is_none"
     )]
     pub provider_id: Option<String>,
+    /// The template of the operator that the instance has. Absent with another cloud-init, or with none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub built_in_template: Option<BuiltInTemplate>,
+    /// A copy of the annotation `crawl.example.com/spec-hash`, from which the operator restores it. Present only if the
+    /// instance's tag has an earlier hash.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec_hash: Option<String>,
     /// How the instance is billed. Present only if its cloud charges for whole hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub billing: Option<Billing>,

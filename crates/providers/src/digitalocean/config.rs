@@ -77,7 +77,7 @@ fn default_size() -> String {
 }
 
 /// The default is Debian 13, because DigitalOcean does not offer Debian 12.
-fn default_image() -> Identifier {
+pub(super) fn default_image() -> Identifier {
     Identifier::parse("debian-13-x64")
 }
 

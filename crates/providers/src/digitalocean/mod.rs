@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use crawl_api::names;
-use crawl_api::proxy::WholeHours;
+use crawl_api::proxy::{Placement, WholeHours};
 use runtime_kit::ErrorClass;
 use serde::de::DeserializeOwned;
 
@@ -217,6 +217,11 @@ impl Provider for DigitalOcean {
 
     fn default_machine_type(&self) -> Option<&str> {
         Some(&self.config.size)
+    }
+
+    fn has_default_image(&self, placement: &Placement) -> bool {
+        let placed = placement.image.as_deref().map(config::Identifier::parse);
+        *placed.as_ref().unwrap_or(&self.config.image) == config::default_image()
     }
 
     /// DigitalOcean bills by the second, but at least one cent for each droplet: <https://www.digitalocean.com/pricing/droplets>.

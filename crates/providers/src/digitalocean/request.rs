@@ -41,6 +41,8 @@ pub(super) fn build<'a>(
         cloud_init,
         port: _,
         auth: _,
+        allowed_cidrs: _,
+        built_in_template: _,
         tags,
     } = request;
     let invalid = |message| Err(Error::new(ErrorClass::Invalid, message));

@@ -72,7 +72,7 @@ fn default_instance_type() -> String {
 
 /// The newest Debian 12 of Debian's own account. The pattern matches `amd64` and `arm64`, but not
 /// the images with backports.
-fn default_image() -> String {
+pub(super) fn default_image() -> String {
     "136693071363/debian-12-a??64-*".into()
 }
 

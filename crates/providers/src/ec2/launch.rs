@@ -1,6 +1,7 @@
 //! Reads from EC2 what a create has to know about the instance type, the image and the security
 //! groups, and finds mistakes in them.
 
+use crawl_api::proxy::Auth;
 use runtime_kit::ErrorClass;
 use serde::Deserialize;
 
@@ -122,23 +123,38 @@ impl Launch {
         Ok(())
     }
 
-    /// Returns a warning if the port of this request is closed, or if it is open to everybody and
-    /// the proxy has no password.
+    /// The rules that let clients reach this port.
+    fn rules_for(&self, port: u16) -> impl Iterator<Item = &Rule> {
+        self.rules()
+            .filter(move |rule| rule.ports().contains(&port.into()))
+    }
+
+    /// Returns a warning if the port of this request is closed.
     pub(super) fn warning(&self, request: &InstanceRequest) -> Option<String> {
         let port = request.port;
-        let has_port = |rule: &&Rule| rule.ports().contains(&port.into());
-        let rules: Vec<_> = self.rules().filter(has_port).collect();
-        if rules.is_empty() {
-            return Some(self.closed_port_message(&format!("port {port}")));
+        let is_closed = self.rules_for(port).next().is_none();
+        is_closed.then(|| self.closed_port_message(&format!("port {port}")))
+    }
+
+    /// Checks that a login, the proxy's own networks or the security groups keep strangers out.
+    pub(super) fn check_not_open(&self, request: &InstanceRequest) -> Result<(), Error> {
+        let port = request.port;
+        let sources: Vec<_> = self
+            .rules_for(port)
+            .flat_map(|rule| &rule.ip_ranges.item)
+            .map(|source| source.cidr_ip.clone())
+            .collect();
+        let is_protected = request.auth.is_some()
+            || Auth::restricts_clients(&request.allowed_cidrs)
+            || sources.is_empty()
+            || Auth::restricts_clients(&sources);
+        if is_protected {
+            return Ok(());
         }
-        let mut sources = rules.iter().flat_map(|rule| &rule.ip_ranges.item);
-        let is_open = sources.any(|source| source.cidr_ip == "0.0.0.0/0");
-        (is_open && request.auth.is_none()).then(|| {
-            format!(
-                "the security groups open port {port} to everybody, and the proxy has no password: set spec.auth, or allow \
-                 only your own addresses"
-            )
-        })
+        Err(invalid(format!(
+            "the security groups open port {port} to everybody, and the proxy has no password: set auth.generate or \
+             auth.allowedCIDRs, or let the groups allow only your own addresses"
+        )))
     }
 
     fn closed_port_message(&self, port: &str) -> String {

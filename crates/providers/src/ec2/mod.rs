@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use crawl_api::names;
+use crawl_api::proxy::Placement;
 use data_encoding::BASE64;
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
@@ -148,6 +149,7 @@ impl Provider for Ec2 {
     async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
         let choice = Choice::of(&self.config, request)?;
         let launch = self.read_launch(&choice).await?;
+        launch.check_not_open(request)?;
         let call = request::build(&self.config, request, &choice, &launch);
         let region = &choice.region.name;
         let what = format!("create {}", request.name);
@@ -261,6 +263,10 @@ impl Provider for Ec2 {
 
     fn default_machine_type(&self) -> Option<&str> {
         Some(&self.config.instance_type)
+    }
+
+    fn has_default_image(&self, placement: &Placement) -> bool {
+        *placement.image.as_ref().unwrap_or(&self.config.image) == config::default_image()
     }
 
     fn credentials_file(&self) -> Option<&Path> {

@@ -74,6 +74,8 @@ pub(super) fn for_dry_run(region: &Region) -> InstanceRequest {
         cloud_init: None,
         port: 0,
         auth: None,
+        allowed_cidrs: Vec::new(),
+        built_in_template: None,
         tags: Tags::from([(names::TAG_CLUSTER.into(), "dry-run".into())]),
     }
 }
@@ -85,13 +87,15 @@ pub(super) fn build(
     choice: &Choice<'_>,
     launch: &Launch,
 ) -> Call {
-    // `port` and `auth` are not sent, because the cloud-init already contains them.
+    // The port, the credentials and the networks are not sent, because the cloud-init already contains them.
     let InstanceRequest {
         name,
         placement,
         cloud_init,
         port: _,
         auth: _,
+        allowed_cidrs: _,
+        built_in_template: _,
         tags,
     } = request;
     let user_data = cloud_init

@@ -76,7 +76,7 @@ fn default_machine_type() -> String {
 pub(super) const DEFAULT_IMAGE: &str =
     "projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64";
 
-fn default_image() -> String {
+pub(super) fn default_image() -> String {
     DEFAULT_IMAGE.into()
 }
 

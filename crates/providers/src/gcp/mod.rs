@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use crawl_api::proxy::Placement;
 use futures::future::join_all;
 use google_cloud_compute::model::operation::Status as OperationStatus;
 use google_cloud_compute::model::{InstanceList, Operation};
@@ -342,6 +343,10 @@ impl Provider for Gcp {
 
     fn default_machine_type(&self) -> Option<&str> {
         Some(&self.config.machine_type)
+    }
+
+    fn has_default_image(&self, placement: &Placement) -> bool {
+        *placement.image.as_ref().unwrap_or(&self.config.image) == config::default_image()
     }
 
     fn credentials_file(&self) -> Option<&Path> {

@@ -59,6 +59,8 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
         cloud_init,
         port: _,
         auth: _,
+        allowed_cidrs: _,
+        built_in_template: _,
         tags,
     } = request;
     let zone = request.choose_zone("gcp.zones", zones)?;

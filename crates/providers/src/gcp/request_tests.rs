@@ -20,6 +20,8 @@ fn request() -> InstanceRequest {
         cloud_init: None,
         port: 3128,
         auth: None,
+        allowed_cidrs: Vec::new(),
+        built_in_template: None,
         tags: Tags::from([
             (names::TAG_CLUSTER.into(), "0d1f".into()),
             (names::TAG_PROXY_UID.into(), "77aa".into()),

@@ -65,7 +65,7 @@ fn default_server_type() -> String {
     "cx23".into()
 }
 
-fn default_image() -> String {
+pub(super) fn default_image() -> String {
     "debian-12".into()
 }
 

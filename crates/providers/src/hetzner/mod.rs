@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use crawl_api::proxy::WholeHours;
+use crawl_api::proxy::{Placement, WholeHours};
 use jiff::SignedDuration;
 use runtime_kit::{Classify, Clock, ErrorClass};
 use serde::de::DeserializeOwned;
@@ -256,6 +256,10 @@ impl Provider for Hetzner {
 
     fn default_machine_type(&self) -> Option<&str> {
         Some(&self.config.server_type)
+    }
+
+    fn has_default_image(&self, placement: &Placement) -> bool {
+        *placement.image.as_ref().unwrap_or(&self.config.image) == config::default_image()
     }
 
     /// Hetzner rounds the time of each server up to whole hours: <https://docs.hetzner.com/cloud/billing/faq>.

@@ -67,6 +67,8 @@ pub(super) fn build(
         cloud_init,
         port: _,
         auth: _,
+        allowed_cidrs: _,
+        built_in_template: _,
         tags,
     } = request;
     let invalid = |message: String| Err(Error::new(ErrorClass::Invalid, message));
