@@ -93,7 +93,8 @@ async fn defaults_are_stored_in_the_objects() {
     let pool = json!({"template": {"spec": {"provider": "local"}}});
     let pools = untyped("defaults", "ProxyPool").await;
     let created = create(&pools, &object("ProxyPool", "p", &pool)).await;
-    assert_eq!(created.data["spec"]["replicas"], 1);
+    // With a default, removing the field from a manifest would shrink the pool.
+    assert_eq!(created.data["spec"].get("replicas"), None);
     assert_eq!(created.data["spec"]["leasePolicy"], "LeastLoaded");
     assert_eq!(created.data["spec"]["maxLeasesPerTarget"], 1);
     assert_eq!(
