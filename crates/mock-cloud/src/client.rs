@@ -221,6 +221,12 @@ impl Client {
         self.send(Method::POST, &path, NO_BODY).await
     }
 
+    /// Starts a stopped instance again.
+    pub async fn start(&self, zone: &str, key: &str) -> Result<(), Error> {
+        let path = format!("/admin/zones/{zone}/instances/{key}/start");
+        self.send(Method::POST, &path, NO_BODY).await
+    }
+
     /// Changes how an instance's proxy behaves. Closes all connections through it.
     pub async fn set_behaviour(
         &self,

@@ -16,6 +16,7 @@
 //! | `GET`, `POST`, `DELETE /admin/faults` | inject faults into API calls ([`faults::FaultRule`]) |
 //! | `PUT /admin/settings` | change delays ([`Settings`]) |
 //! | `POST /admin/zones/{zone}/instances/{key}/preempt` | stop an instance, as clouds do with spot instances |
+//! | `POST /admin/zones/{zone}/instances/{key}/start` | start a stopped instance again |
 //! | `PUT /admin/zones/{zone}/instances/{key}/behaviour` | inject a fault into its proxy ([`faults::Behaviour`]) |
 
 mod addresses;

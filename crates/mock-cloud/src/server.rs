@@ -181,6 +181,10 @@ pub(crate) fn router(cloud: Arc<Cloud>) -> Router {
         .route("/admin/settings", put(set_settings))
         .route("/admin/zones/{zone}/instances/{key}/preempt", post(preempt))
         .route(
+            "/admin/zones/{zone}/instances/{key}/start",
+            post(start_instance),
+        )
+        .route(
             "/admin/zones/{zone}/instances/{key}/behaviour",
             put(set_behaviour),
         )
@@ -310,6 +314,14 @@ async fn preempt(
 ) -> Response {
     let preempted = cloud.change(|state, now| state.preempt(now, &zone, &key));
     answer(CallOutcome::Answer(preempted.await)).await
+}
+
+async fn start_instance(
+    Shared(cloud): Shared<Arc<Cloud>>,
+    Path((zone, key)): Path<(String, String)>,
+) -> Response {
+    let started = cloud.change(|state, now| state.start(now, &zone, &key));
+    answer(CallOutcome::Answer(started.await)).await
 }
 
 async fn set_behaviour(

@@ -439,6 +439,17 @@ impl State {
         Ok(instance)
     }
 
+    /// Starts a stopped instance again. It keeps its address.
+    pub(crate) fn start(&mut self, now: Timestamp, zone: &str, key: &str) -> Result<(), ErrorBody> {
+        let mut record = self.find(now, zone, key)?.clone();
+        if matches!(record.stop, Some(Stop::Preempt(_))) {
+            record.stop = None;
+            record.running_at = after(now, self.settings.provision_delay_milliseconds);
+            self.apply_and_note(Change::Instance(record));
+        }
+        Ok(())
+    }
+
     pub(crate) fn set_behaviour(
         &mut self,
         now: Timestamp,
