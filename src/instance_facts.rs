@@ -43,10 +43,11 @@ pub(crate) fn keeps_served_machine(proxy: &Proxy) -> bool {
     proxy.has_instance() && may_have_served(proxy) && termination_cause(proxy).is_none()
 }
 
-/// Whether the status shows that the instance is stopped, and may be started again.
+/// Whether the status shows that the instance is stopping or stopped, and may be started again.
 pub(crate) fn is_stopped(proxy: &Proxy) -> bool {
     let provisioned = proxy.condition(conditions::PROVISIONED);
-    provisioned.is_some_and(|it| it.reason == conditions::REASON_STOPPED)
+    let reasons = [conditions::REASON_STOPPING, conditions::REASON_STOPPED];
+    provisioned.is_some_and(|it| reasons.contains(&it.reason.as_str()))
 }
 
 /// Whether an instance that the Proxy keeps has been stopped, and does not run again yet.

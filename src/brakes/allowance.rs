@@ -68,7 +68,8 @@ pub(crate) struct FleetMember {
     pub uid: String,
     /// It can be leased.
     pub available: bool,
-    /// It is unhealthy, or its instance failed and the next one is not healthy yet.
+    /// It is unhealthy or stopped, or its instance failed and the next one is not healthy yet. A
+    /// drained proxy never counts, because its owner may have taken it down.
     pub failing: bool,
     /// Something other than the operator deleted its instance, and nobody has run `kubectl px
     /// resume` since.
@@ -91,10 +92,13 @@ impl FleetMember {
                 .condition(type_)
                 .is_some_and(|condition| condition.status == status)
         };
+        let is_out_of_order = has_status(c::HEALTHY, "False")
+            || instance_facts::is_down(proxy)
+            || has_failed_since_ready(proxy);
         Self {
             uid: proxy.uid().unwrap_or_default(),
             available: has_status(c::READY, "True"),
-            failing: has_status(c::HEALTHY, "False") || has_failed_since_ready(proxy),
+            failing: is_out_of_order && !proxy.spec.drain,
             lost: lost_at(proxy).is_some_and(|at| resumed_at.is_none_or(|resumed| at > resumed)),
         }
     }
@@ -120,6 +124,12 @@ fn has_failed_since_ready(proxy: &Proxy) -> bool {
 
 /// When the instance was found to be lost. `None` once another one was requested.
 fn lost_at(proxy: &Proxy) -> Option<Timestamp> {
+    // Clouds show an instance that is being deleted like one that is being stopped.
+    if let Some(provisioned) = proxy.condition(c::PROVISIONED)
+        && provisioned.reason == c::REASON_STOPPING
+    {
+        return Some(provisioned.last_transition_time.0);
+    }
     let termination = proxy.status.as_ref()?.termination.as_ref()?;
     (termination.cause == TerminationCause::InstanceLost).then_some(termination.since.0)
 }
@@ -210,6 +220,21 @@ pub(crate) fn check_remediation(
         });
     }
     check_backoff(failures, now)
+}
+
+/// Checks that the time is over which a machine gets after a mass failure. The machines of a fleet
+/// recover one after the other, and the last ones must not be taken for single failures.
+pub(crate) fn check_time_to_follow(time_left: Duration) -> Result<(), Withheld> {
+    if time_left.is_zero() {
+        return Ok(());
+    }
+    Err(Withheld {
+        reason: c::REASON_REMEDIATION_PAUSED,
+        message: "fewer proxies fail now; the instance is replaced unless it also recovers within \
+                  unhealthyTimeoutSeconds"
+            .into(),
+        retry_after: Some(time_left),
+    })
 }
 
 /// Whether the user has run `kubectl px resume` while this proxy was failing and its replacement was withheld. A time

@@ -29,6 +29,7 @@ use self::creates::RecentCreates;
 use self::waking::PoolSettings;
 use super::allowance::{self, Allowance, Fleet, FleetMember, Withheld};
 use super::early_ends::{EarlyEnds, Recipe};
+use super::failed_boots;
 use super::failed_creates::{CreateFailure, FailedCreates, Place};
 use crate::instance_facts;
 
@@ -75,6 +76,8 @@ struct AllowanceState {
     replacing: BTreeMap<String, Duration>,
     /// Instances that something other than the operator has deleted.
     lost: BTreeMap<String, Loss>,
+    /// Until when each of these machines may recover, because it has failed together with many.
+    recovering: BTreeMap<String, Duration>,
     creates: RecentCreates,
     /// The recent failed creates, by the place where they failed.
     failed: HashMap<Place, FailedCreates>,
@@ -157,8 +160,10 @@ impl Allowances {
         // A machine that has served is replaced as ever. Otherwise a bad update would let the old members die out.
         if let Some(pool) = pool
             && !instance_facts::may_have_served(proxy)
+            && let Err(stopped) = allowance::check_pool_buys(pool)
+            && !(allowance == Allowance::Create && failed_boots::is_trial(proxy, &self.proxies))
         {
-            allowance::check_pool_buys(pool)?;
+            return Err(stopped);
         }
         match allowance {
             Allowance::Replace => {
@@ -178,10 +183,14 @@ impl Allowances {
                 match resumed_at.filter(|at| self.ends_pause(proxy, *at, now)) {
                     Some(at) => allowance::check_resumed_remediation(proxy, failures, at, now)?,
                     None => {
-                        self.check_fleet(state, &key, pool, allowance, elapsed, |fleet, state| {
+                        let check = |fleet: &Fleet, state: &AllowanceState| {
                             let in_flight = state.reserved_replacements();
                             allowance::check_remediation(fleet, &uid, &in_flight, failures, now)
-                        })?;
+                        };
+                        self.check_fleet(state, &key, pool, allowance, elapsed, check)
+                            .inspect_err(|withheld| state.record_pause(proxy, withheld, elapsed))?;
+                        let until = state.recovering.get(&uid).copied().unwrap_or_default();
+                        allowance::check_time_to_follow(until.saturating_sub(elapsed))?;
                     },
                 }
                 state.replacing.insert(uid, elapsed);
@@ -434,12 +443,23 @@ impl AllowanceState {
             .retain(|_, at| within(*at, RESERVATION_TIMEOUT));
         self.lost
             .retain(|_, loss| within(loss.monotonic, allowance::LOSS_WINDOW));
+        self.recovering.retain(|_, until| elapsed < *until);
         self.creates.remove_expired(elapsed);
         self.early_ends.retain(|_, ends| !ends.is_expired(elapsed));
         self.awaiting_spare
             .retain(|_, at| within(*at, allowance::CREATES_WINDOW));
         self.failed
             .retain(|_, failed| failed.remove_expired(elapsed));
+    }
+
+    /// If a machine that has served is kept because many fail, gives it its timeout again from now.
+    fn record_pause(&mut self, proxy: &Proxy, withheld: &Withheld, elapsed: Duration) {
+        if withheld.reason == c::REASON_REMEDIATION_PAUSED && instance_facts::may_have_served(proxy)
+        {
+            let timeout = Duration::from_secs(proxy.spec.unhealthy_timeout_seconds.into());
+            let uid = proxy.uid().unwrap_or_default();
+            self.recovering.insert(uid, elapsed + timeout);
+        }
     }
 
     /// The UIDs of the proxies whose replacement the objects do not show yet.
@@ -457,7 +477,7 @@ impl AllowanceState {
     ) {
         let keeps_paid_machines = pool.is_some_and(|pool| {
             let surplus = pool.status.as_ref().and_then(|it| it.surplus_replicas);
-            pool.spec.use_paid_time && surplus.is_some()
+            pool.uses_paid_time() && surplus.is_some()
         });
         if keeps_paid_machines && instance_facts::has_had_instance(member) {
             let uid = member.uid().unwrap_or_default();

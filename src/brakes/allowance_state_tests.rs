@@ -322,3 +322,50 @@ fn the_members_of_a_large_fleet_are_counted_once_for_many_refusals() {
     pool.metadata.resource_version = Some("2".into());
     assert_eq!(times_counted(&pool, DENIAL_LASTS), 1);
 }
+
+/// A member whose instance has served, and now has this reason of the condition Provisioned.
+fn down(name: &str, reason: &str) -> Proxy {
+    let mut proxy = member(name);
+    proxy.status.get_or_insert_default().provider_id = Some(name.into());
+    set_condition(&mut proxy, c::PROVISIONED, false, reason);
+    proxy
+}
+
+#[test]
+fn the_last_machine_to_start_in_the_morning_gets_its_timeout_again() {
+    let [last, other] = ["last", "other"].map(|name| down(name, c::REASON_STOPPED));
+    let (proxies, mut writer) = reflector::store();
+    writer.apply_watcher_event(&watcher::Event::Apply(last.clone()));
+    writer.apply_watcher_event(&watcher::Event::Apply(other));
+    let allowances = Allowances::new(proxies, reflector::store().0);
+    let clock = clock();
+    let reserve = || try_reserve(&allowances, &last, Allowance::Remediate, &clock);
+    assert_eq!(reserve(), Some("RemediationPaused"));
+    writer.apply_watcher_event(&watcher::Event::Apply(member("other")));
+    clock.advance(Duration::from_secs(299));
+    assert_eq!(reserve(), Some("RemediationPaused"));
+    clock.advance(Duration::from_secs(1));
+    assert_eq!(reserve(), None);
+}
+
+#[test]
+fn a_machine_in_maintenance_does_not_pause_the_replacement_of_another() {
+    let mut members = ["a", "b"].map(|name| down(name, c::REASON_STOPPED));
+    members[1].spec.drain = true;
+    let allowances = allowances(&pool(None), &members);
+    let withheld = try_reserve(&allowances, &members[0], Allowance::Remediate, &clock());
+    assert_eq!(withheld, None);
+}
+
+#[test]
+fn instances_that_may_be_in_deletion_count_towards_a_mass_deletion() {
+    for (reason, expected) in [
+        (c::REASON_STOPPING, Some("MassExternalDeletion")),
+        (c::REASON_STOPPED, None),
+    ] {
+        let members = [lost("a"), down("b", reason), down("c", reason)];
+        let allowances = allowances(&pool(None), &members);
+        let withheld = try_reserve(&allowances, &members[0], Allowance::Create, &clock());
+        assert_eq!(withheld, expected);
+    }
+}

@@ -36,7 +36,13 @@ pub(super) enum FailureOrigin {
     /// Nothing suggests that the target has failed, so the failure counts against the proxy.
     Proxy,
     /// The target fails without the proxy too, so the failure does not count.
-    Target,
+    Target {
+        /// The target's wrong response has arrived through the proxy.
+        proxy_works: bool,
+    },
+    /// No direct probe can pass the failed check, because it concerns the exit, or because the
+    /// operator may not connect to the target. It counts against the proxy, but proves nothing.
+    Unconfirmed,
     /// All targets fail without the proxy too, so nothing is known about the proxy.
     Unknown,
 }
@@ -73,30 +79,36 @@ impl DirectProber {
         check: &HealthCheck,
         proxy: &ObjectRef<Proxy>,
     ) -> FailureOrigin {
+        if failure.concerns_exit() {
+            return FailureOrigin::Unconfirmed;
+        }
         if !failure.may_come_from_target() {
             return FailureOrigin::Proxy;
         }
-        let result = self.probe(url, check, |age, _| age < MAX_AGE).await;
-        let Some(direct_failure) = target_failure(result) else {
+        let Err(direct_failure) = self.probe(url, check, |age, _| age < MAX_AGE).await else {
             return FailureOrigin::Proxy;
         };
+        if direct_failure == ProbeFailure::AddressNotAllowed {
+            let others = self.recent_results_of_others(url, check).await;
+            return if others.iter().flatten().any(Result::is_ok) {
+                FailureOrigin::Proxy
+            } else {
+                FailureOrigin::Unconfirmed
+            };
+        }
         tracing::debug!(%proxy, %url, %direct_failure, "the target fails without the proxy too");
         // The target sent the same wrong response through the proxy, so the proxy works.
         if failure.is_same_wrong_response(&direct_failure) {
-            return FailureOrigin::Target;
+            return FailureOrigin::Target { proxy_works: true };
         }
         // If another target may work, its probes decide about the proxy. A target is probed directly only after it
         // has failed through a proxy, so one without a recent direct failure is taken to work.
-        let urls = self.prober.urls(check).unwrap_or_default();
-        // The URLs take turns, so two full cycles are enough for each to have been probed.
-        let url_count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
-        let max_age = check.interval().saturating_mul(url_count.saturating_mul(2));
-        for other in urls.iter().filter(|other| *other != url) {
-            if !self.has_failed_within(max_age, other, check).await {
-                return FailureOrigin::Target;
-            }
+        let others = self.recent_results_of_others(url, check).await;
+        if others.iter().all(|it| it.as_ref().is_some_and(has_failed)) {
+            FailureOrigin::Unknown
+        } else {
+            FailureOrigin::Target { proxy_works: false }
         }
-        FailureOrigin::Unknown
     }
 
     /// The operator's own address, if this echo target reports it.
@@ -138,16 +150,27 @@ impl DirectProber {
         result
     }
 
-    /// Whether the cache has a failure of `url` that is no older than `max_age`. This sends no request.
-    async fn has_failed_within(&self, max_age: Duration, url: &Url, check: &HealthCheck) -> bool {
-        let entry = self.cache_entry(url);
-        let cached = entry.lock().await;
-        cached
-            .as_ref()
-            .is_some_and(|CachedResponse { received, response }| {
-                self.clock.elapsed().saturating_sub(*received) <= max_age
-                    && target_failure(self.prober.verify_direct(response, url, check)).is_some()
-            })
+    /// For each URL of the check except `url`, the result of its direct probe, if the cache has a
+    /// recent one. This sends no request.
+    async fn recent_results_of_others(
+        &self,
+        url: &Url,
+        check: &HealthCheck,
+    ) -> Vec<Option<Result<ProbeSuccess, ProbeFailure>>> {
+        let urls = self.prober.urls(check).unwrap_or_default();
+        // The URLs take turns, so two full cycles are enough for each to have been probed.
+        let url_count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
+        let max_age = check.interval().saturating_mul(url_count.saturating_mul(2));
+        let mut results = Vec::new();
+        for other in urls.iter().filter(|other| *other != url) {
+            let entry = self.cache_entry(other);
+            let cached = entry.lock().await;
+            let recent = cached
+                .as_ref()
+                .filter(|it| self.clock.elapsed().saturating_sub(it.received) <= max_age);
+            results.push(recent.map(|it| self.prober.verify_direct(&it.response, other, check)));
+        }
+        results
     }
 
     /// Finds or adds the entry of `url`. A full cache first drops the entries that are old and not in use.
@@ -169,10 +192,8 @@ impl DirectProber {
     }
 }
 
-/// How the target fails without the proxy. `None` if it works, or if the operator may not connect to
-/// its address and so cannot know.
-fn target_failure(result: Result<ProbeSuccess, ProbeFailure>) -> Option<ProbeFailure> {
-    result
-        .err()
-        .filter(|failure| *failure != ProbeFailure::AddressNotAllowed)
+/// Whether a direct probe shows that the target fails. It shows nothing if the operator may not
+/// connect to the target's address.
+fn has_failed(result: &Result<ProbeSuccess, ProbeFailure>) -> bool {
+    matches!(result, Err(failure) if *failure != ProbeFailure::AddressNotAllowed)
 }

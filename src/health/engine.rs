@@ -124,6 +124,12 @@ impl Engine {
         self.probe_loops.try_credentials(uid, credentials).await
     }
 
+    /// Probes a proxy once, and returns whether it answers at all. If the engine knows the proxy,
+    /// it uses the settings and credentials that it has. The verdict does not change.
+    pub(crate) async fn answers(&self, proxy: MonitoredProxy) -> bool {
+        self.probe_loops.answers(proxy).await
+    }
+
     /// Adds a proxy or changes how it is probed. An equal proxy changes nothing, so every reconcile may
     /// call this. A changed endpoint drops the verdict. Changed credentials or another health check
     /// keep the verdict, reset the counters, and cause a probe within 30 seconds.

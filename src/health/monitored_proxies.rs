@@ -20,6 +20,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::conditions::REASON_CHECK_UNCONFIRMED;
 use crawl_api::proxy::Proxy;
 use jiff::Timestamp;
 use kube::runtime::reflector::ObjectRef;
@@ -225,6 +226,11 @@ impl MonitoredProxies {
             users.add(&entry.proxy, entry.is_unhealthy());
         }
         let mut correlated_failure = probe.correlated_failure;
+        if correlated_failure.is_none() && matches!(outcome, ProbeOutcome::TargetFailed(_)) {
+            // Such a probe is no evidence against the proxy.
+            let shown = entry.history.verdict().correlated_failure.clone();
+            correlated_failure = shown.filter(|it| it.reason == REASON_CHECK_UNCONFIRMED);
+        }
         if correlated_failure.is_none() && entry.is_unhealthy() {
             correlated_failure = users.failure_of_vendor(&entry.proxy);
         }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::conditions::REASON_DIRECT_PROBE_FAILED;
+use crawl_api::conditions::{REASON_CHECK_UNCONFIRMED, REASON_DIRECT_PROBE_FAILED};
 use crawl_api::proxy::HealthCheck;
 use crawl_api::proxy_credentials::Credentials;
 use runtime_kit::Clock;
@@ -183,6 +183,22 @@ impl ProbeLoops {
         }
     }
 
+    /// Probes once, and returns whether the proxy answers at all. The verdict does not change.
+    pub(super) async fn answers(&self, proxy: MonitoredProxy) -> bool {
+        let counts_as_healthy = true;
+        let _slot = self.slots.acquire(counts_as_healthy).await;
+        let known = self.proxies.start_probe(&proxy.uid);
+        let proxy = known.map_or(proxy, |next| next.proxy);
+        let result = match self.choose_url(&proxy.health_check, 0) {
+            Ok(url) => Box::pin(self.prober.probe(&proxy, &url, Traffic::default())).await,
+            Err(failure) => Err(failure),
+        };
+        match result {
+            Ok(_) => true,
+            Err(failure) => self.prober.answers_despite(&proxy, &failure).await,
+        }
+    }
+
     /// The URL for the probe with this index. The URLs of a health check take turns.
     fn choose_url(&self, check: &HealthCheck, index: usize) -> Result<Url, ProbeFailure> {
         let mut urls = self.prober.urls(check)?;
@@ -231,13 +247,18 @@ impl ProbeLoops {
             .direct_prober
             .find_origin(&failure, &url, &proxy.health_check, &proxy.proxy)
             .await;
-        let ended = self.now();
         let correlated_failure = match origin {
             FailureOrigin::Unknown => Some(direct_probe_failed(&url)),
-            FailureOrigin::Proxy | FailureOrigin::Target => None,
+            FailureOrigin::Unconfirmed | FailureOrigin::Target { proxy_works: true } => {
+                // Only a managed proxy could be replaced.
+                let is_kept = proxy.managed && self.prober.answers_despite(proxy, &failure).await;
+                is_kept.then(check_unconfirmed)
+            },
+            FailureOrigin::Proxy | FailureOrigin::Target { proxy_works: false } => None,
         };
+        let ended = self.now();
         // The first explanation that applies decides. The later ones may ask the lease API, so they are tried only if needed.
-        let outcome = if origin == FailureOrigin::Target {
+        let outcome = if matches!(origin, FailureOrigin::Target { .. }) {
             ProbeOutcome::TargetFailed(failure)
         } else if self.is_at_connection_limit(proxy, &failure).await {
             ProbeOutcome::AtConnectionLimit(failure)
@@ -337,6 +358,16 @@ fn without_changing_exit(success: ProbeSuccess, proxy: &MonitoredProxy, url: &Ur
         location: ExitLocation::default(),
         reason: success.reason,
         message: format!("a probe of {url} succeeded; the gateway has many exits"),
+    }
+}
+
+fn check_unconfirmed() -> CorrelatedFailure {
+    CorrelatedFailure {
+        reason: REASON_CHECK_UNCONFIRMED.into(),
+        message: "the proxy answers, and no probe without it has passed the check that it fails, so a machine \
+                  that has served is kept: check spec.healthCheck and its URL. The operator requests a private \
+                  URL itself only if its network is in --allow-proxy-cidrs"
+            .into(),
     }
 }
 

@@ -196,6 +196,14 @@ impl ProbeFailure {
         }
     }
 
+    /// Whether the request has succeeded, but from another exit than the health check expects.
+    pub(crate) fn concerns_exit(&self) -> bool {
+        matches!(
+            self,
+            Self::WrongExitIp { .. } | Self::ExitIpIsOwn(_) | Self::GeoMismatch { .. }
+        )
+    }
+
     /// Whether successful traffic of clients contradicts this failure. The other failures concern who
     /// answered and from where, which clients may not notice.
     pub(crate) fn is_refuted_by_traffic(&self) -> bool {

@@ -31,7 +31,7 @@ use super::failure::{Error, ProvisioningFailure};
 use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
-use super::{instance, instance_credentials, object, own_metadata, secrets};
+use super::{built_in, instance, instance_credentials, object, own_metadata, secrets};
 use crate::brakes::allowance::Withheld;
 use crate::spec_hash;
 
@@ -108,7 +108,7 @@ pub(super) async fn act(
 ) -> Result<ActionResult, Error> {
     let withheld = withhold::reserve_allowance(ctx, proxy, observed, state, planned).err();
     let action = match withheld {
-        Some(_) => plan::fallback(planned),
+        Some(_) => plan::fallback(state, planned),
         None => planned,
     };
     let mut executor = Executor {
@@ -165,7 +165,7 @@ impl Executor<'_> {
                 }
                 Ok(Effect::Nothing)
             },
-            Action::AwaitRunning => self.record_instance().await,
+            Action::AwaitRunning | Action::AwaitRestart => self.record_instance().await,
             Action::PublishEndpoint => {
                 if self.proxy.endpoint().is_none() {
                     self.ctx.allowances.record_running(self.proxy);
@@ -250,13 +250,15 @@ impl Executor<'_> {
     }
 
     async fn generate_credentials(&mut self) -> Result<Effect, Error> {
-        let Some(name) = self.proxy.credentials_secret() else {
+        // If the spec asks for no credentials, a built-in template has asked for them.
+        let proxy = built_in::with_default_login(self.proxy);
+        let Some(name) = proxy.credentials_secret() else {
             return Ok(Effect::Nothing);
         };
         let client = &self.ctx.client;
         let now = self.ctx.clock.now();
         let auth = &self.observed.auth;
-        match secrets::write_generated(client, self.proxy, &name, auth, now).await {
+        match secrets::write_generated(client, &proxy, &name, auth, now).await {
             Ok(()) => {},
             Err(error) if error.class() == ErrorClass::Forbidden => {
                 self.failure = Some(secrets::access_failure(self.proxy, &name, &error));
@@ -275,10 +277,16 @@ impl Executor<'_> {
         }
     }
 
-    /// Stores the hash of the request that the spec asks for.
+    /// Stores the hash of the request that the spec asks for. A lost hash is first restored from the
+    /// instance's tag, so that the next pass can tell whether the instance is outdated.
     async fn store_hash(&mut self) -> Result<Effect, Error> {
-        if let Some(request) = &self.observed.request {
-            self.write_hash(&spec_hash::of_request(request)).await?;
+        let annotations = self.proxy.annotations();
+        let is_lost = !annotations.contains_key(names::ANNOTATION_SPEC_HASH);
+        let instance = self.observed.instance.as_ref();
+        let restored = instance.filter(|_| is_lost).and_then(instance::tagged_hash);
+        let wanted = self.observed.request.as_ref().map(spec_hash::of_request);
+        if let Some(hash) = restored.or(wanted) {
+            self.write_hash(&hash).await?;
         }
         Ok(Effect::Nothing)
     }

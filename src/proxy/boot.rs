@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use providers::{GoneCause, Instance, InstanceState};
 
 use super::instance::{ObservedInstance, has_other_cause, observe_instance};
-use super::object::unhealthy_time_left;
+use super::object::{is_spot, unhealthy_time_left};
 use super::observed::Observed;
 use crate::instance_facts::is_time_up;
 use crate::instance_facts::termination_cause;
@@ -41,7 +41,9 @@ pub(super) fn next_state(
         ObservedInstance::Missing
         | ObservedInstance::NotVisibleYet
         | ObservedInstance::PerhapsCreated
+        | ObservedInstance::NotFoundButAnswers
         | ObservedInstance::ReissuedAddress
+        | ObservedInstance::Halted { .. }
         | ObservedInstance::Stopping
         | ObservedInstance::Stopped => return boot.state,
     };
@@ -67,7 +69,7 @@ pub(super) fn has_ended_early(proxy: &Proxy, observed: &Observed) -> bool {
         AddressReissued, InstanceLost, ObjectDeleted, Preempted, ProvisioningTimedOut, SpecChanged,
         UnhealthyTimedOut,
     };
-    let is_spot = proxy.spec.placement.as_ref().is_some_and(|it| it.spot);
+    let is_spot = is_spot(proxy);
     let is_reclaimed = observed.gone == Some(GoneCause::Reclaimed);
     let is_failure = match termination_cause(proxy) {
         Some(ProvisioningTimedOut | UnhealthyTimedOut) => true,

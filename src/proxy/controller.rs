@@ -169,8 +169,10 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
 
 /// Whether a pass has found that the instance and its Secrets stay as they are.
 fn is_idle(proxy: &Proxy, observed: &Observed, action: Action) -> bool {
-    matches!(action, Action::PublishEndpoint | Action::Wait)
-        && observed.auth.is_complete()
+    matches!(
+        action,
+        Action::PublishEndpoint | Action::AwaitRestart | Action::Wait
+    ) && observed.auth.is_complete()
         && instance::has_hash_of_request(proxy, observed)
 }
 

@@ -12,7 +12,7 @@
 //! | delete | it is not repeated in each pass | `record_delete` | `awaits_deletion` |
 //! | creates | whether to search for an instance | `set_creates`, `creates` | `creates` |
 //! | unpublished | the first address waits for probes | `record_unpublished`, `forget_unpublished` | `record_unpublished` |
-//! | unpaused | a pause restarts the unhealthy timeout | `unpaused_for` | `unpaused_for` |
+//! | watched | timeouts start anew after an excuse | `watched_for`, `stop_watching` | `watched_for` |
 //!
 //! In this file, times are monotonic, and `elapsed` is the present time.
 
@@ -42,8 +42,7 @@ struct InMemoryState {
     credentials: Option<KeptCredentials>,
     not_found: Option<NotFound>,
     console: Option<ReadConsole>,
-    /// When this process first reconciled the Proxy, or the end of its last pause. Monotonic.
-    unpaused_since: Option<Duration>,
+    watched: Option<Watched>,
     creates: Creates,
     /// The address that is probed before the status has it.
     unpublished: Option<Box<Unpublished>>,
@@ -57,6 +56,13 @@ pub(super) struct KeptCredentials {
     pub(super) credentials: InstanceCredentials,
     /// Whether their copy was written into a Secret.
     pub(super) is_copied: bool,
+}
+
+/// Since when this process has seen that the instance is starting, or that it is not.
+#[derive(Debug)]
+struct Watched {
+    is_starting: Option<bool>,
+    since: Duration,
 }
 
 /// An instance that the provider does not find.
@@ -303,17 +309,29 @@ impl InMemoryStates {
         self.edit(proxy, |state| state.unpublished = None);
     }
 
-    /// For how long this process has reconciled the Proxy without `spec.paused`. The first such
-    /// call starts that time, and a call for a paused Proxy resets it.
-    pub(super) fn unpaused_for(&self, proxy: &Proxy, elapsed: Duration) -> Duration {
+    /// For how long this process has watched the instance. The first call starts that time, and so
+    /// does one with another value of `is_starting`, which is `None` if the pass saw no instance.
+    pub(super) fn watched_for(
+        &self,
+        proxy: &Proxy,
+        is_starting: Option<bool>,
+        elapsed: Duration,
+    ) -> Duration {
         self.edit(proxy, |state| {
-            if proxy.spec.paused {
-                state.unpaused_since = None;
-                return Duration::ZERO;
-            }
-            let since = *state.unpaused_since.get_or_insert(elapsed);
-            elapsed.saturating_sub(since)
+            let is_unchanged =
+                |it: &Watched| is_starting.is_none() || it.is_starting == is_starting;
+            let earlier = state.watched.take().filter(is_unchanged);
+            let watched = state.watched.insert(earlier.unwrap_or(Watched {
+                is_starting,
+                since: elapsed,
+            }));
+            elapsed.saturating_sub(watched.since)
         })
+    }
+
+    /// Lets the next call of [`Self::watched_for`] start its time again.
+    pub(super) fn stop_watching(&self, proxy: &Proxy) {
+        self.edit(proxy, |state| state.watched = None);
     }
 
     pub(super) fn forget(&self, uid: &str) {
@@ -390,17 +408,20 @@ mod tests {
     }
 
     #[test]
-    fn the_time_without_a_pause_starts_with_the_process_and_after_each_pause() {
-        let second = Duration::from_secs;
+    fn the_watched_time_starts_again_after_an_excuse_and_when_the_instance_starts() {
         let states = InMemoryStates::default();
-        let mut proxy = proxy(1);
-        assert_eq!(states.unpaused_for(&proxy, second(50)), second(0));
-        assert_eq!(states.unpaused_for(&proxy, second(60)), second(10));
-        proxy.spec.paused = true;
-        assert_eq!(states.unpaused_for(&proxy, second(70)), second(0));
-        proxy.spec.paused = false;
-        assert_eq!(states.unpaused_for(&proxy, second(90)), second(0));
-        assert_eq!(states.unpaused_for(&proxy, second(95)), second(5));
+        let proxy = proxy(1);
+        let watched = |is_starting, second| {
+            let time = states.watched_for(&proxy, is_starting, Duration::from_secs(second));
+            time.as_secs()
+        };
+        assert_eq!(watched(Some(false), 50), 0);
+        assert_eq!(watched(Some(false), 60), 10);
+        states.stop_watching(&proxy);
+        assert_eq!(watched(Some(false), 90), 0);
+        assert_eq!(watched(Some(true), 95), 0);
+        assert_eq!(watched(None, 97), 2, "a failed read changes nothing");
+        assert_eq!(watched(Some(true), 99), 4);
     }
 
     #[test]

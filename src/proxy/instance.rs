@@ -13,11 +13,10 @@ use kube::ResourceExt;
 use providers::{Instance, InstanceState};
 
 use super::attempt;
-use super::object::{provider_id, unhealthy_time_left};
+use super::object::{is_deleting, is_misconfigured, is_spot, provider_id, unhealthy_time_left};
 use super::observed::Observed;
 use super::secrets::ProxyAuth;
-use crate::instance_facts::is_time_up;
-use crate::instance_facts::termination_cause;
+use crate::instance_facts::{is_stopped, is_time_up, may_have_served, termination_cause};
 use crate::spec_hash::{self, Drift};
 
 /// The instance as the provider shows it.
@@ -28,6 +27,8 @@ pub(super) enum ObservedInstance {
     NotVisibleYet,
     /// It was not found, but a create had no response, and a repeat might make a second instance.
     PerhapsCreated,
+    /// It was not found, but its proxy still answers.
+    NotFoundButAnswers,
     /// It boots, or runs without an address.
     Starting {
         /// It has been starting for longer than `provisioningTimeoutSeconds`.
@@ -40,9 +41,14 @@ pub(super) enum ObservedInstance {
     /// It runs and is not in use, and its address is that of an instance that failed shortly
     /// before.
     ReissuedAddress,
-    /// It is being deleted.
+    /// Somebody else is stopping it or has stopped it, and may start it again.
+    Halted {
+        /// That has lasted for longer than `unhealthyTimeoutSeconds`.
+        overdue: bool,
+    },
+    /// It is being deleted, or on its way to `Stopped`.
     Stopping,
-    /// It was stopped or preempted, and still exists.
+    /// It was preempted or stopped, and is not worth waiting for.
     Stopped,
 }
 
@@ -69,7 +75,15 @@ pub(super) fn compute_drift(proxy: &Proxy, observed: &Observed) -> InstanceDrift
     // If the operator was killed between the create and the annotation, only the tag has the hash.
     let tagged = observed.instance.as_ref().and_then(tagged_hash);
     let sent = stored.cloned().or(tagged);
-    let is_edited = match spec_hash::compare(sent.as_deref(), &spec_hash::of_request(request)) {
+    let drift = if observed.equivalent_hash.is_some() {
+        Drift::Same
+    } else if stored.is_some_and(|hash| spec_hash::is_first_version(hash)) {
+        // It would be equivalent if the instance still matched, so an update that is under way goes on.
+        Drift::Changed
+    } else {
+        spec_hash::compare(sent.as_deref(), &spec_hash::of_request(request))
+    };
+    let is_edited = match drift {
         Drift::Unknown => return InstanceDrift::Unknown,
         Drift::Changed => may_be_edited(proxy),
         Drift::Same => {
@@ -114,11 +128,11 @@ fn may_be_edited(member: &Proxy) -> bool {
     }
 }
 
-/// Whether the stored hash is that of the request that the spec asks for.
+/// Whether the stored hash is that of the request that the spec asks for, or equivalent to it.
 pub(super) fn has_hash_of_request(proxy: &Proxy, observed: &Observed) -> bool {
     let stored = proxy.annotations().get(names::ANNOTATION_SPEC_HASH);
     let wanted = observed.request.as_ref().map(spec_hash::of_request);
-    stored.is_some() && stored == wanted.as_ref()
+    observed.equivalent_hash.is_some() || (stored.is_some() && stored == wanted.as_ref())
 }
 
 /// Whether the instance may have been created with another port, scheme or password than the spec
@@ -145,7 +159,9 @@ pub(super) fn observe_instance(
     now: Timestamp,
 ) -> ObservedInstance {
     let Some(instance) = &observed.instance else {
-        return if !observed.not_visible_yet {
+        return if observed.still_answers {
+            ObservedInstance::NotFoundButAnswers
+        } else if !observed.not_visible_yet {
             ObservedInstance::Missing
         } else if provider_id(proxy).is_none() && attempt::is_pending(proxy) {
             ObservedInstance::PerhapsCreated
@@ -156,7 +172,7 @@ pub(super) fn observe_instance(
     match (instance.state, &instance.ip) {
         (InstanceState::Provisioning, _) | (InstanceState::Running, None) => {
             ObservedInstance::Starting {
-                overdue: is_time_up(proxy, instance.created, now),
+                overdue: is_start_overdue(proxy, observed, instance.created, now),
             }
         },
         (InstanceState::Running, Some(ip)) => {
@@ -168,10 +184,50 @@ pub(super) fn observe_instance(
                 }
             }
         },
+        (InstanceState::Stopping | InstanceState::Stopped, _) if may_start_again(proxy) => {
+            ObservedInstance::Halted {
+                overdue: is_stopped(proxy) && is_failing(proxy, observed, now),
+            }
+        },
+        // The delete has failed, and is repeated for the same cause.
+        (InstanceState::Stopped, _)
+            if is_delete_sent(proxy, TerminationCause::UnhealthyTimedOut) =>
+        {
+            ObservedInstance::Halted { overdue: true }
+        },
         (InstanceState::Stopping, _) => ObservedInstance::Stopping,
         (InstanceState::Stopped, _) => ObservedInstance::Stopped,
         (InstanceState::Gone(_), _) => ObservedInstance::Missing,
     }
+}
+
+pub(super) fn is_starting(instance: &Instance) -> bool {
+    instance.state == InstanceState::Provisioning
+        || (instance.state == InstanceState::Running && instance.ip.is_none())
+}
+
+/// Whether an instance has been starting for too long. One that has served is being started again,
+/// so its age says nothing.
+fn is_start_overdue(
+    proxy: &Proxy,
+    observed: &Observed,
+    created: Timestamp,
+    now: Timestamp,
+) -> bool {
+    if is_delete_sent(proxy, TerminationCause::ProvisioningTimedOut) {
+        return true;
+    }
+    let timeout = proxy.spec.provisioning_timeout().unsigned_abs();
+    let is_restarting = may_have_served(proxy) && observed.watched_for < timeout;
+    is_time_up(proxy, created, now) && !is_restarting && !proxy.spec.drain
+}
+
+/// Whether the operator waits for a stopped instance to be started again.
+fn may_start_again(proxy: &Proxy) -> bool {
+    // Up to 0.8.0, an instance that was being stopped was taken for lost.
+    let cause = termination_cause(proxy).filter(|it| *it != TerminationCause::InstanceLost);
+    let is_worth_it = proxy.spec.drain || (may_have_served(proxy) && !is_spot(proxy));
+    is_worth_it && cause.is_none() && !is_deleting(proxy)
 }
 
 /// Whether an instance from a cached list has the state and the address that the status shows, or has just finished
@@ -190,7 +246,7 @@ pub(super) fn is_expected(
         .condition(conditions::PROVISIONED)
         .is_some_and(|condition| condition.status == "True");
     let published_ip = proxy.status.as_ref().and_then(|status| status.ip.as_ref());
-    let is_shown_as_starting = !provisioned && published_ip.is_none();
+    let is_shown_as_starting = !provisioned && published_ip.is_none() && !is_stopped(proxy);
     let drift = compute_drift(proxy, &observed);
     if drift == InstanceDrift::Unknown {
         return false;
@@ -204,7 +260,10 @@ pub(super) fn is_expected(
         // and should not cost a call to the provider in each reconciliation.
         ObservedInstance::Running { .. } => provisioned && instance.ip.as_ref() == published_ip,
         ObservedInstance::Starting { overdue: false } => is_shown_as_starting,
+        // A whole fleet may be stopped for the night.
+        ObservedInstance::Halted { .. } => is_stopped(proxy),
         ObservedInstance::Starting { overdue: true }
+        | ObservedInstance::NotFoundButAnswers
         | ObservedInstance::Missing
         | ObservedInstance::NotVisibleYet
         | ObservedInstance::PerhapsCreated
@@ -214,8 +273,8 @@ pub(super) fn is_expected(
     }
 }
 
-/// Whether the instance has to be replaced because it is unhealthy.
-fn is_failing(proxy: &Proxy, observed: &Observed, now: Timestamp) -> bool {
+/// Whether the instance has to be replaced because it is unhealthy or stopped.
+pub(super) fn is_failing(proxy: &Proxy, observed: &Observed, now: Timestamp) -> bool {
     if is_delete_sent(proxy, TerminationCause::UnhealthyTimedOut) {
         return true;
     }
@@ -223,28 +282,39 @@ fn is_failing(proxy: &Proxy, observed: &Observed, now: Timestamp) -> bool {
         && !has_other_cause(proxy, observed)
 }
 
-/// Whether something other than the instance probably makes its probes fail. New instances that share a Secret fail
-/// together in a bad zone too, so for them that is no sign of another cause.
+/// Whether a failure would not count against the instance now. Its timeouts start anew afterwards,
+/// because it needs time to pass its probes again.
+pub(super) fn is_excused(proxy: &Proxy, observed: &Observed) -> bool {
+    proxy.spec.paused
+        || proxy.spec.drain
+        || is_misconfigured(proxy)
+        || (may_have_served(proxy) && has_other_cause(proxy, observed))
+}
+
+/// Whether something other than the instance probably makes its probes fail. An instance that has
+/// never passed one needs a failed direct probe for that: it has no address to lose, and new
+/// instances that share a Secret fail together in a bad zone too.
 pub(super) fn has_other_cause(proxy: &Proxy, observed: &Observed) -> bool {
     let verdict = observed.verdict.as_ref();
     let correlated = verdict.and_then(|it| it.correlated_failure.as_ref());
-    correlated
-        .is_some_and(|it| it.reason != conditions::REASON_VENDOR_FAILING || !proxy.is_unproven())
+    correlated.is_some_and(|it| {
+        it.reason == conditions::REASON_DIRECT_PROBE_FAILED || !proxy.is_unproven()
+    })
 }
 
-/// How much longer an unhealthy instance may take to recover. `None` if no timeout runs.
+/// How much longer an unhealthy or stopped instance may take to recover. `None` if no timeout runs.
 pub(super) fn time_to_recover(
     proxy: &Proxy,
     observed: &Observed,
     now: Timestamp,
 ) -> Option<Duration> {
-    let left = unhealthy_time_left(proxy, now)?;
+    let left = unhealthy_time_left(proxy, now).filter(|_| !proxy.spec.drain)?;
     if termination_cause(proxy) == Some(TerminationCause::UnhealthyTimedOut) {
         return Some(left);
     }
-    // Somebody may have repaired the instance during a pause, or while no operator ran.
+    // Somebody may have repaired the instance while it was excused, or while no operator ran.
     let timeout = Duration::from_secs(u64::from(proxy.spec.unhealthy_timeout_seconds));
-    Some(left.max(timeout.saturating_sub(observed.unpaused_for)))
+    Some(left.max(timeout.saturating_sub(observed.watched_for)))
 }
 
 /// Whether a delete was sent for this cause. The status has no address then. The provider may still

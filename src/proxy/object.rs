@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
 use super::attempt;
-use crate::instance_facts::{has_finalizer, termination_cause};
+use crate::instance_facts::{has_finalizer, is_stopped, termination_cause};
 
 pub(super) fn is_deleting(proxy: &Proxy) -> bool {
     proxy.metadata.deletion_timestamp.is_some()
@@ -21,6 +21,15 @@ pub(super) fn provider_id(proxy: &Proxy) -> Option<&str> {
 /// Whether the instance is being created, replaced or deleted, according to the object.
 pub(super) fn is_in_transition(proxy: &Proxy) -> bool {
     is_deleting(proxy) || !proxy.has_instance() || termination_cause(proxy).is_some()
+}
+
+/// Whether the instance runs or is stopped, so that no change is expected soon.
+pub(super) fn is_polled_rarely(proxy: &Proxy) -> bool {
+    proxy.endpoint().is_some() || is_stopped(proxy)
+}
+
+pub(super) fn is_spot(proxy: &Proxy) -> bool {
+    proxy.spec.placement.as_ref().is_some_and(|it| it.spot)
 }
 
 /// Whether an instance may exist although the provider does not show it: the provider has just
@@ -54,17 +63,26 @@ pub(super) fn is_unhealthy_too_long(proxy: &Proxy, now: Timestamp) -> bool {
     unhealthy_time_left(proxy, now) == Some(Duration::ZERO)
 }
 
-/// How much of `unhealthyTimeoutSeconds` is left. It is `None` unless probes fail for a reason that
-/// a new instance may remove.
+/// How much of `unhealthyTimeoutSeconds` is left. It is `None` unless the instance is stopped, or
+/// probes fail for a reason that a new instance may remove.
 pub(super) fn unhealthy_time_left(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
     let timeout = SignedDuration::from_secs(i64::from(proxy.spec.unhealthy_timeout_seconds));
-    let unhealthy = proxy.condition(conditions::HEALTHY).filter(|condition| {
-        condition.status == "False"
-            && condition.reason != conditions::REASON_PROXY_AUTH_FAILED
-            && condition.reason != conditions::REASON_INVALID_HEALTH_CHECK
-    })?;
-    let left = timeout - now.duration_since(unhealthy.last_transition_time.0);
+    let failing = if is_stopped(proxy) {
+        proxy.condition(conditions::PROVISIONED)?
+    } else {
+        let healthy = proxy.condition(conditions::HEALTHY);
+        healthy.filter(|it| it.status == "False" && !is_misconfigured(proxy))?
+    };
+    let left = timeout - now.duration_since(failing.last_transition_time.0);
     Some(Duration::try_from(left).unwrap_or(Duration::ZERO))
+}
+
+/// Whether probes fail because of the login or an invalid health check.
+pub(super) fn is_misconfigured(proxy: &Proxy) -> bool {
+    proxy.condition(conditions::HEALTHY).is_some_and(|it| {
+        it.reason == conditions::REASON_PROXY_AUTH_FAILED
+            || it.reason == conditions::REASON_INVALID_HEALTH_CHECK
+    })
 }
 
 /// Whether this Proxy was just restored from a backup, or copied. It then has no status, but has

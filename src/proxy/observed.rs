@@ -7,6 +7,7 @@ use crawl_api::proxy::{Proxy, WholeHours};
 use providers::{GoneCause, Instance, InstanceRequest};
 
 use super::drain::Drain;
+use super::equivalent_hash::EquivalentHash;
 use super::failure::ProvisioningFailure;
 use super::instance_credentials::InstanceCredentials;
 use super::secrets::ProxyAuth;
@@ -28,6 +29,10 @@ pub(super) enum ReconcileMode {
 
 /// What a pass has read.
 #[derive(Clone, Debug)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "they are independent results of reads"
+)]
 pub(super) struct Observed {
     /// Whether the operator may act on the instance.
     pub mode: ReconcileMode,
@@ -42,6 +47,8 @@ pub(super) struct Observed {
     /// The create request that the spec asks for. `None` while the Proxy is being deleted, and when
     /// its Secrets cannot be used.
     pub request: Option<InstanceRequest>,
+    /// Set if the stored hash is not that of `request`, but describes the same instance.
+    pub equivalent_hash: Option<EquivalentHash>,
     pub instance: Option<Instance>,
     /// The machine type that the provider orders unless the spec names one.
     pub default_machine_type: Option<String>,
@@ -52,6 +59,8 @@ pub(super) struct Observed {
     pub has_searched: bool,
     /// The provider did not find the instance, but may not show a new instance yet.
     pub not_visible_yet: bool,
+    /// The provider did not find the instance, but its proxy still answers.
+    pub still_answers: bool,
     /// Why the instance has ended, if the provider reports that it has. `instance` is `None` then.
     pub gone: Option<GoneCause>,
     /// The line on the instance's console in which cloud-init reports a failure.
@@ -63,8 +72,9 @@ pub(super) struct Observed {
     pub is_monitored: bool,
     /// Host and port that the probes connect to through the proxy.
     pub probe_target: Option<String>,
-    /// For how long this process has reconciled the Proxy while `spec.paused` was not set.
-    pub unpaused_for: Duration,
+    /// For how long this process has seen the instance in its present state, with nothing that
+    /// excuses a failure. No timeout of an instance that has served ends before this reaches it.
+    pub watched_for: Duration,
 }
 
 impl Observed {
@@ -77,18 +87,20 @@ impl Observed {
             secrets_failure: None,
             read_failure: None,
             request: None,
+            equivalent_hash: None,
             instance: None,
             default_machine_type: None,
             whole_hours: None,
             has_searched: false,
             not_visible_yet: false,
+            still_answers: false,
             gone: None,
             cloud_init_error: None,
             drain: Drain::NotRequested,
             verdict: None,
             is_monitored: false,
             probe_target: None,
-            unpaused_for: Duration::ZERO,
+            watched_for: Duration::ZERO,
         }
     }
 }

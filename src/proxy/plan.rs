@@ -35,6 +35,8 @@ pub(super) enum Action {
     /// The instance stays.
     StoreHash,
     AwaitRunning,
+    /// Show that the instance is stopped, which ends its leases, and wait until it is started again.
+    AwaitRestart,
     /// Grant no new leases, and wait until the present ones have ended.
     Drain(TerminationCause),
     /// Delete the instance.
@@ -53,14 +55,14 @@ pub(super) enum Action {
 )]
 pub(super) fn plan(state: ProxyState) -> Action {
     use Action::{
-        AwaitDeletion, AwaitInstance, AwaitRunning, ClearId, Delete, Drain, PublishEndpoint,
-        RemoveFinalizer, StoreHash, StoreId, Wait,
+        AwaitDeletion, AwaitInstance, AwaitRestart, AwaitRunning, ClearId, Delete, Drain,
+        PublishEndpoint, RemoveFinalizer, StoreHash, StoreId, Wait,
     };
     use InstanceDrift::{Changed, LeftToPool, Same, Unknown};
     use Lifecycle::{Abandoning, Deleting, Live};
     use ObservedInstance::{
-        Missing, NotVisibleYet, PerhapsCreated, ReissuedAddress, Running, Starting, Stopped,
-        Stopping,
+        Halted, Missing, NotFoundButAnswers, NotVisibleYet, PerhapsCreated, ReissuedAddress,
+        Running, Starting, Stopped, Stopping,
     };
     use ProviderId::{HasId, NoId};
     use ReconcileMode::{BackingOff, External, Managed, Paused, UnknownProvider};
@@ -117,6 +119,8 @@ pub(super) fn plan(state: ProxyState) -> Action {
         (Managed, _, HasId, _, Stopped) => Delete(Preempted),
         // row: deleting
         (Managed, Deleting, HasId, _, _) => remove(ObjectDeleted),
+        // row: not found, but answers
+        (Managed, Live, HasId, _, NotFoundButAnswers) => PublishEndpoint,
         // row: instance gone
         (Managed, Live, HasId, _, Missing) => ClearId,
 
@@ -132,6 +136,12 @@ pub(super) fn plan(state: ProxyState) -> Action {
         (Managed, Live, HasId, Same | LeftToPool, Running { failing: false }) => PublishEndpoint,
         // row: unhealthy for too long
         (Managed, Live, HasId, Same | LeftToPool, Running { failing: true }) => {
+            remove(UnhealthyTimedOut)
+        },
+        // row: halted
+        (Managed, Live, HasId, Same | LeftToPool, Halted { overdue: false }) => AwaitRestart,
+        // row: halted for too long
+        (Managed, Live, HasId, Same | LeftToPool, Halted { overdue: true }) => {
             remove(UnhealthyTimedOut)
         },
         // row: reissued address
@@ -172,11 +182,14 @@ pub(super) fn required_allowance(
 
 /// What a pass does instead of a withheld action. Actions that need no allowance are their own
 /// fallback.
-pub(super) fn fallback(action: Action) -> Action {
+pub(super) fn fallback(state: ProxyState, action: Action) -> Action {
     if action == Action::Create {
         return Action::AwaitAllowance;
     }
     match termination_cause(action) {
+        Some(_) if matches!(state.instance, ObservedInstance::Halted { .. }) => {
+            Action::AwaitRestart
+        },
         Some(TerminationCause::ProvisioningTimedOut) => Action::AwaitRunning,
         Some(TerminationCause::UnhealthyTimedOut | TerminationCause::SpecChanged) => {
             Action::PublishEndpoint

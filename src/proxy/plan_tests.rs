@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 
 use ObservedInstance::{
-    Missing, NotVisibleYet, PerhapsCreated, ReissuedAddress, Running, Starting, Stopped, Stopping,
+    Halted, Missing, NotFoundButAnswers, NotVisibleYet, PerhapsCreated, ReissuedAddress, Running,
+    Starting, Stopped, Stopping,
 };
 use ProviderId::{HasId, NoId};
 use TerminationCause::{
@@ -45,7 +46,7 @@ fn withheld(state: ProxyState) -> Action {
     let replacing = false;
     let healthy = true;
     match required_allowance(state, action, replacing, healthy) {
-        Some(_) => fallback(action),
+        Some(_) => fallback(state, action),
         None => action,
     }
 }
@@ -71,7 +72,10 @@ fn deleting(id: ProviderId, instance: ObservedInstance, drained: bool) -> Action
 }
 
 /// The states of an instance that exists.
-const PRESENT: [ObservedInstance; 7] = [
+const PRESENT: [ObservedInstance; 10] = [
+    NotFoundButAnswers,
+    Halted { overdue: false },
+    Halted { overdue: true },
     Starting { overdue: false },
     Starting { overdue: true },
     Running { failing: false },
@@ -190,6 +194,24 @@ fn a_stopped_instance_is_deleted_without_waiting_for_leases() {
         deleting(HasId, Stopped, NOT_DRAINED),
         Action::Delete(Preempted)
     );
+}
+
+#[test]
+fn a_halted_instance_is_deleted_only_after_its_timeout_and_with_an_allowance() {
+    let halted = |overdue| ProxyState {
+        instance: Halted { overdue },
+        drained: true,
+        ..running()
+    };
+    assert_eq!(plan(halted(false)), Action::AwaitRestart);
+    assert_eq!(plan(halted(true)), Action::Delete(UnhealthyTimedOut));
+    assert_eq!(withheld(halted(true)), Action::AwaitRestart);
+}
+
+#[test]
+fn an_instance_that_is_not_found_stays_in_use_while_it_answers() {
+    let action = plan_with(|state| state.instance = NotFoundButAnswers);
+    assert_eq!(action, Action::PublishEndpoint);
 }
 
 #[test]
@@ -462,8 +484,9 @@ proptest! {
             let starts = matches!(state.instance, NotVisibleYet | Starting { .. });
             let reused = state.instance == ReissuedAddress;
             let has_bad_address = reused && cause == AddressReissued;
-            let is_changed_before_use = (starts || reused) && cause == SpecChanged;
-            let allowed = cause == Preempted || has_bad_address || is_changed_before_use;
+            let is_unused = starts || reused || matches!(state.instance, Halted { .. });
+            let is_changed_while_unused = is_unused && cause == SpecChanged;
+            let allowed = cause == Preempted || has_bad_address || is_changed_while_unused;
             prop_assert!(allowed, "{:?}", state);
         }
     }

@@ -47,12 +47,22 @@ pub(super) fn monitor(
     status: &ProxyStatus,
     credentials: Option<&ProxySecret>,
 ) {
-    let Some(endpoint) = status.endpoint.clone() else {
-        return;
-    };
+    if let Some(monitored) = describe(proxy, status, credentials) {
+        let pool = proxy.pool().map(|pool| pool.name.as_str());
+        ctx.health.upsert_in_pool(monitored, pool);
+    }
+}
+
+/// What the health engine needs to probe the address in `status`, if there is one.
+pub(super) fn describe(
+    proxy: &Proxy,
+    status: &ProxyStatus,
+    credentials: Option<&ProxySecret>,
+) -> Option<MonitoredProxy> {
+    let endpoint = status.endpoint.clone()?;
     let key = credentials.and_then(ProxySecret::key);
     let limits_networks = proxy.spec.auth.as_ref().is_some_and(Auth::limits_networks);
-    let monitored = MonitoredProxy {
+    Some(MonitoredProxy {
         uid: proxy.uid().unwrap_or_default(),
         proxy: ObjectRef::from_obj(proxy),
         endpoint,
@@ -67,9 +77,7 @@ pub(super) fn monitor(
         report_override_limit: Duration::from_secs(u64::from(proxy.spec.unhealthy_timeout_seconds)),
         health_check: proxy.spec.health_check.clone(),
         initial_verdict: verdict_in(status),
-    };
-    let pool = proxy.pool().map(|pool| pool.name.as_str());
-    ctx.health.upsert_in_pool(monitored, pool);
+    })
 }
 
 /// The credentials that the proxy accepts, if it has any and they are known.

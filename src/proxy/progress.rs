@@ -7,7 +7,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// The reasons that make a Proxy stalled, because they last until somebody acts. A missing Secret, or a missing permission
 /// to read it, is not among them, because the GitOps tool may be about to apply it from the same commit.
-const NEEDS_ACTION: [&str; 13] = [
+const NEEDS_ACTION: [&str; 14] = [
+    c::REASON_INSTANCE_NOT_FOUND,
     c::REASON_UNKNOWN_PROVIDER,
     c::REASON_INVALID_SPEC,
     c::REASON_INVALID_REFERENCE,
@@ -35,7 +36,9 @@ const AS_SPECIFIED: [&str; 3] = [
 pub(super) fn compute_progress(conditions: &[Condition], wants_drain: bool) -> Progress {
     let find = |type_| c::find(conditions, type_);
     let withheld = find(c::WITHHELD);
-    if withheld.is_some_and(|withheld| withheld.reason == c::REASON_PAUSED) {
+    let is_by_owner =
+        |it: &Condition| it.reason == c::REASON_PAUSED || it.reason == c::REASON_DRAINED;
+    if withheld.is_some_and(is_by_owner) {
         return Progress::Done;
     }
     let mut causes = [withheld, find(c::PROVISIONED), find(c::HEALTHY)]

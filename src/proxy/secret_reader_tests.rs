@@ -158,6 +158,11 @@ async fn no_instance_is_replaced_on_the_strength_of_a_reused_secret() {
 async fn a_pass_is_repeated_if_it_would_act_on_a_secret_whose_change_the_watch_has_not_shown() {
     let fleet = Fleet::start().await;
     fleet.change_password();
+    // An instance that has passed no probe is deleted as soon as it is stopped.
+    let mut unproven = Proxy::clone(&fleet.proxy());
+    let boot = unproven.status.as_mut().unwrap().boot.as_mut().unwrap();
+    boot.state = crawl_api::proxy::BootState::Pending;
+    fleet.server.put(&unproven);
     fleet.cloud.instance.lock().as_mut().unwrap().state = InstanceState::Stopped;
     fleet.cloud.clock.advance(POLL_INTERVAL);
     fleet.pass().await;

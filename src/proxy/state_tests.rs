@@ -10,7 +10,8 @@ use std::time::Duration;
 use crawl_api::conditions::ConditionUpdate;
 use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::proxy::{
-    InstanceFailure, Placement, ProxySpec, ProxyStatus, Termination, TerminationCause,
+    Boot, BootState, InstanceFailure, Placement, ProxySpec, ProxyStatus, Termination,
+    TerminationCause,
 };
 use crawl_api::{conditions, names};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -43,6 +44,8 @@ fn request() -> InstanceRequest {
         cloud_init: None,
         port: 3128,
         auth: None,
+        allowed_cidrs: Vec::new(),
+        built_in_template: None,
         tags: Tags::new(),
     }
 }
@@ -62,7 +65,7 @@ fn observed(state: InstanceState, ip: Option<&str>) -> Observed {
     Observed {
         request: Some(request()),
         instance: Some(instance),
-        unpaused_for: Duration::from_hours(1),
+        watched_for: Duration::from_hours(1),
         ..Observed::empty(ReconcileMode::Managed)
     }
 }
@@ -128,11 +131,11 @@ fn the_unhealthy_timeout_starts_again_with_the_process_and_after_a_pause() {
     let mut unhealthy = proxy();
     unhealthy_since(&mut unhealthy, 2_000, conditions::REASON_CONNECT_FAILED);
     let mut running = observed(InstanceState::Running, Some("127.1.1.1"));
-    running.unpaused_for = Duration::from_secs(299);
+    running.watched_for = Duration::from_secs(299);
     assert_eq!(instance(&unhealthy, &running, 9_999), KEPT);
-    running.unpaused_for = Duration::from_mins(5);
+    running.watched_for = Duration::from_mins(5);
     assert_eq!(instance(&unhealthy, &running, 9_999), FAILING);
-    running.unpaused_for = Duration::ZERO;
+    running.watched_for = Duration::ZERO;
     terminate(&mut unhealthy, TerminationCause::UnhealthyTimedOut);
     assert_eq!(
         instance(&unhealthy, &running, 9_999),
@@ -199,7 +202,7 @@ fn an_allowance_is_needed_once_for_each_create_and_replacement() {
     terminate(&mut unhealthy, TerminationCause::UnhealthyTimedOut);
     assert_eq!(allowance(&running, &unhealthy), None, "it has begun");
 
-    let mut changed = created(Some("v1:other"));
+    let mut changed = created(Some("v2:other"));
     assert_eq!(
         allowance(&running, &changed),
         None,
@@ -333,7 +336,7 @@ fn the_stored_hash_is_the_annotation_or_else_the_tag_of_the_instance() {
         "storing the hash restores the annotation"
     );
     let tags = &mut seen.instance.as_mut().unwrap().tags;
-    tags.insert(names::TAG_SPEC_HASH.into(), "v1-other".into());
+    tags.insert(names::TAG_SPEC_HASH.into(), "v2-other".into());
     assert_eq!(compute_drift(&proxy, &seen), InstanceDrift::Changed);
     proxy
         .annotations_mut()
@@ -344,7 +347,7 @@ fn the_stored_hash_is_the_annotation_or_else_the_tag_of_the_instance() {
         "the annotation counts"
     );
     let annotations = proxy.annotations_mut();
-    annotations.insert(names::ANNOTATION_SPEC_HASH.into(), "v1:other".into());
+    annotations.insert(names::ANNOTATION_SPEC_HASH.into(), "v2:other".into());
     assert_eq!(compute_drift(&proxy, &seen), InstanceDrift::Changed);
 }
 
@@ -361,7 +364,7 @@ fn a_cached_list_is_enough_for_instances_whose_replacement_is_withheld() {
         proxy
     };
     let matches = |proxy: &Proxy| is_expected(proxy, &running, in_list, at(9_999));
-    assert!(matches(&in_use(created(Some("v1:other")), "127.1.1.1")));
+    assert!(matches(&in_use(created(Some("v2:other")), "127.1.1.1")));
     let mut unhealthy = in_use(created(None), "127.1.1.1");
     unhealthy_since(&mut unhealthy, 0, conditions::REASON_CONNECT_FAILED);
     assert!(matches(&unhealthy));
@@ -434,4 +437,69 @@ fn a_surplus_member_gets_no_new_instance_unless_it_was_taken_out_of_its_pool() {
     });
     member.metadata.owner_references = Some(vec![serde_json::from_value(pool).unwrap()]);
     assert_eq!(action(&member), Action::Wait);
+}
+
+/// A Proxy whose instance has passed a probe, and has been shown as stopped since second 2,000.
+fn stopped() -> Proxy {
+    let mut proxy = created(None);
+    let status = proxy.status.as_mut().unwrap();
+    status.boot = Some(Boot::new(Time(at(1_000)), BootState::Passed));
+    let reason = conditions::REASON_STOPPED;
+    let update = ConditionUpdate::new(conditions::PROVISIONED, false, reason, "");
+    conditions::set(&mut status.conditions, update, None, at(2_000));
+    proxy
+}
+
+#[test]
+fn a_stopped_instance_that_has_served_gets_the_unhealthy_timeout() {
+    for state in [InstanceState::Stopping, InstanceState::Stopped] {
+        let mut seen = observed(state, None);
+        let halted = |overdue| ObservedInstance::Halted { overdue };
+        assert_eq!(instance(&stopped(), &seen, 2_299), halted(false));
+        assert_eq!(instance(&stopped(), &seen, 2_300), halted(true));
+        seen.watched_for = Duration::from_secs(299);
+        assert_eq!(instance(&stopped(), &seen, 9_999), halted(false));
+    }
+}
+
+#[test]
+fn a_stopped_spot_instance_and_a_new_one_are_kept_only_by_a_drain() {
+    let mut spot = stopped();
+    spot.spec.placement.get_or_insert_default().spot = true;
+    let mut new = stopped();
+    new.status.as_mut().unwrap().boot = Some(Boot::new(Time(at(1_000)), BootState::Pending));
+    let seen = observed(InstanceState::Stopped, None);
+    for mut proxy in [spot, new] {
+        assert_eq!(instance(&proxy, &seen, 2_000), ObservedInstance::Stopped);
+        proxy.spec.drain = true;
+        let kept = ObservedInstance::Halted { overdue: false };
+        assert_eq!(instance(&proxy, &seen, 9_999), kept);
+    }
+}
+
+/// Compute Engine and Hetzner show it as starting, with the time of its creation.
+#[test]
+fn an_instance_that_is_started_again_gets_the_provisioning_timeout_anew() {
+    let mut seen = observed(InstanceState::Provisioning, None);
+    for (seconds, overdue) in [(599, false), (600, true)] {
+        seen.watched_for = Duration::from_secs(seconds);
+        let expected = ObservedInstance::Starting { overdue };
+        assert_eq!(instance(&stopped(), &seen, 9_999), expected);
+    }
+}
+
+#[test]
+fn a_drain_takes_back_a_replacement_whose_delete_was_not_sent() {
+    let mut drained = created(None);
+    drained.spec.drain = true;
+    unhealthy_since(&mut drained, 2_000, conditions::REASON_CONNECT_FAILED);
+    terminate(&mut drained, TerminationCause::UnhealthyTimedOut);
+    let running = observed(InstanceState::Running, Some("127.1.1.1"));
+    assert_eq!(instance(&drained, &running, 9_999), FAILING);
+    drained.status.as_mut().unwrap().endpoint = Some(Endpoint {
+        scheme: Scheme::Http,
+        host: "127.1.1.1".into(),
+        port: 3128,
+    });
+    assert_eq!(instance(&drained, &running, 9_999), KEPT);
 }

@@ -4,6 +4,7 @@
 //! results of the probes, and the condition `Provisioned`.
 
 mod health;
+mod origin;
 mod phase;
 mod provisioned;
 
@@ -49,7 +50,7 @@ pub(super) struct Pass<'a> {
 }
 
 /// Computes the status. `pass.proxy` keeps the old one. The order of the steps matters:
-/// - `set_instance` sets the instance's ID, which `set_machine_type` and `set_drifted` read.
+/// - `set_instance` sets the instance's ID, which `set_machine_type`, `set_origin` and `set_drifted` read.
 /// - `set_provisioned` sets the address and the termination, and `set_failure` may then overwrite
 ///   its condition and clear the address. The instance failures, the drain and the health follow
 ///   from the result.
@@ -65,6 +66,7 @@ pub(super) fn compute_status(pass: &Pass<'_>) -> ProxyStatus {
     builder.status.observed_generation = pass.proxy.metadata.generation;
     builder.set_instance();
     builder.set_machine_type();
+    builder.set_origin();
     builder.set_provisioned();
     builder.set_credentials_secret();
     if let Some(failure) = pass.failure {
@@ -247,10 +249,15 @@ impl Builder<'_> {
         // The oldest entries make room for the new one.
         let too_many = failures.len().saturating_sub(MAX_INSTANCE_FAILURES - 1);
         failures.drain(..too_many);
+        // A stop says nothing against the address.
+        let failed = observed
+            .instance
+            .as_ref()
+            .filter(|_| !instance_facts::is_stopped(proxy));
         failures.push(InstanceFailure {
             time: c::api_time(now),
             reason: reason.into(),
-            address: observed.instance.as_ref().and_then(|it| it.ip.clone()),
+            address: failed.and_then(|it| it.ip.clone()),
             generation: proxy.metadata.generation,
         });
         self.status.instance_failures = failures;
@@ -276,12 +283,36 @@ impl Builder<'_> {
             (_, Some(withheld)) => (withheld.reason, withheld.message.as_str()),
             // This pass has not checked the allowances.
             (ReconcileMode::BackingOff, None) => return,
+            (ReconcileMode::Managed, None) if self.is_kept_by_drain() => (
+                c::REASON_DRAINED,
+                "spec.drain is set: the instance does not work, and is not replaced until that is unset",
+            ),
             (_, None) => {
                 self.remove(c::WITHHELD);
                 return;
             },
         };
         self.set(ConditionUpdate::new(c::WITHHELD, true, reason, message));
+    }
+
+    /// Whether `spec.drain` keeps an instance that does not work from being replaced.
+    fn is_kept_by_drain(&self) -> bool {
+        let Pass {
+            proxy,
+            observed,
+            action,
+            ..
+        } = *self.pass;
+        let is_unhealthy = observed
+            .verdict
+            .as_ref()
+            .map(|it| it.healthy == Some(false));
+        // After a restart, the health engine has no verdict yet.
+        let was_unhealthy = proxy
+            .condition(c::HEALTHY)
+            .is_some_and(|it| it.status == "False");
+        let is_failing = action == Action::PublishEndpoint && is_unhealthy.unwrap_or(was_unhealthy);
+        proxy.spec.drain && (is_failing || action == Action::AwaitRestart)
     }
 
     /// Sets the condition Drifted, by which a member asks its pool to replace it.
@@ -330,6 +361,7 @@ impl Builder<'_> {
             | Action::StoreId
             | Action::StoreHash
             | Action::AwaitRunning
+            | Action::AwaitRestart
             | Action::ClearId
             | Action::RemoveFinalizer => false,
         }

@@ -108,6 +108,8 @@ pub(super) fn request(cloud_init: &str, port: u16) -> InstanceRequest {
         cloud_init: Some(cloud_init.into()),
         port,
         auth: None,
+        allowed_cidrs: Vec::new(),
+        built_in_template: None,
         tags: Tags::new(),
     }
 }

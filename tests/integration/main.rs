@@ -13,6 +13,7 @@
 mod admission;
 mod autoscaler;
 mod autoscaler_api;
+mod built_in_template;
 mod certificates;
 mod chart;
 mod cloud_init;
@@ -31,6 +32,7 @@ mod gitops;
 mod health_defaults;
 mod hpa_baseline;
 mod install;
+mod kept_machines;
 mod lease_credentials;
 mod listed_pools;
 mod metrics_page;

@@ -78,6 +78,8 @@ async fn a_kill_during_a_create_with_lagging_tags_doubles_and_leaks_nothing() {
 
     fake.set_team(json!({})).await;
     fake.switch_off(&provider_id(&first)).await;
+    let timeout = json!({"spec": {"unhealthyTimeoutSeconds": 2}});
+    env.patch("p", timeout).await;
     wait_until(&proxies, "p", "another droplet", replaced(&first)).await;
     wait_for("only the tag of the new droplet to exist", async || {
         let tags = fake.instance_tags().await;

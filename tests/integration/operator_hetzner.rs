@@ -68,6 +68,8 @@ async fn a_proxy_on_hetzner_cloud_is_created_replaced_and_deleted() {
 
     let name = created[1]["name"].as_str().unwrap();
     fake.switch_off(name).await;
+    let timeout = json!({"spec": {"unhealthyTimeoutSeconds": 2}});
+    env.patch("p", timeout).await;
     wait_until(&proxies, "p", "another server", replaced(&second)).await;
 
     let spot = managed(Placement {

@@ -21,6 +21,7 @@ use http::StatusCode;
 use proxy_dial::Connection;
 use runtime_kit::Clock;
 use rustls::ClientConfig;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 use url::{Host, Url};
 
@@ -34,6 +35,12 @@ use super::download::Downloader;
 use super::geo::GeoIp;
 use super::probe_outcome::{ProbeFailure, ProbeSuccess};
 use super::types::MonitoredProxy;
+
+/// A request that an HTTP proxy answers by itself, because it names no target.
+const HTTP_GREETING: &[u8] =
+    b"OPTIONS * HTTP/1.1\r\nHost: proxy.invalid\r\nMax-Forwards: 0\r\nConnection: close\r\n\r\n";
+/// The first message of SOCKS5. It offers two ways to log in: none, and a password.
+const SOCKS5_GREETING: &[u8] = &[5, 2, 0, 2];
 
 /// Sends probes. Clones share their settings.
 #[derive(Clone)]
@@ -144,6 +151,56 @@ impl Prober {
             () = &mut timeout => return Err(ProbeFailure::TimedOut),
         };
         self.assertions.verify(nonce, check, url, &response)
+    }
+
+    /// Whether the proxy server answers, although a probe through it has failed in this way.
+    pub(super) async fn answers_despite(
+        &self,
+        proxy: &MonitoredProxy,
+        failure: &ProbeFailure,
+    ) -> bool {
+        match failure {
+            ProbeFailure::ConnectionRefused
+            | ProbeFailure::ConnectTimeout
+            | ProbeFailure::Connect(_)
+            | ProbeFailure::AddressNotAllowed
+            | ProbeFailure::ProxyTls(_) => false,
+            // The proxy may only have waited for the target, or passed its failure on.
+            ProbeFailure::TimedOut
+            | ProbeFailure::ConnectAborted(_)
+            | ProbeFailure::InvalidCheck(_) => tokio::select! {
+                answer = Box::pin(self.greet(proxy)) => answer.is_some(),
+                () = self.clock.sleep(proxy.health_check.timeout()) => false,
+            },
+            ProbeFailure::ProxyAuth(_)
+            | ProbeFailure::TargetUnreachable(_)
+            | ProbeFailure::TunnelRefused(_)
+            | ProbeFailure::TlsIntercepted(_)
+            | ProbeFailure::Tls(_)
+            | ProbeFailure::UnexpectedStatus(_)
+            | ProbeFailure::UnexpectedContent(_)
+            | ProbeFailure::WrongExitIp { .. }
+            | ProbeFailure::ExitIpIsOwn(_)
+            | ProbeFailure::GeoMismatch { .. } => true,
+        }
+    }
+
+    /// Sends the proxy a message that it answers without a target. Returns the answer's first byte.
+    async fn greet(&self, proxy: &MonitoredProxy) -> Option<u8> {
+        let endpoint = &proxy.endpoint;
+        let greeting = match endpoint.scheme {
+            Scheme::Http | Scheme::Https => HTTP_GREETING,
+            Scheme::Socks5 => SOCKS5_GREETING,
+        };
+        let stream = self
+            .connect_to_proxy(proxy, Traffic::default())
+            .await
+            .ok()?;
+        let started = Connection::start(stream, endpoint, &self.tls_to_proxies).await;
+        let mut stream = started.ok()?;
+        stream.write_all(greeting).await.ok()?;
+        stream.flush().await.ok()?;
+        stream.read_u8().await.ok()
     }
 
     /// Opens a TCP connection to the proxy. An address that a provider has reported is not checked, unlike one from a user.

@@ -39,10 +39,8 @@ async fn a_probe_url_with_a_private_address_is_not_requested_directly() {
     };
     let verdict = harness.first_verdict(proxy).await;
     assert_eq!(verdict.reason, "UnexpectedStatus");
-    assert_eq!(
-        verdict.correlated_failure, None,
-        "the target is not known to fail"
-    );
+    let correlated = verdict.correlated_failure.unwrap();
+    assert_eq!(correlated.reason, "CheckUnconfirmed");
     assert!(connections.try_recv().is_err(), "nobody connected");
 }
 

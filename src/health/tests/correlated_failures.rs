@@ -5,9 +5,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use mock_cloud::faults::Behaviour;
+use tokio::io::AsyncWriteExt;
 
 use super::{
-    Harness, auth, credentials, fake_proxies, http_endpoint, proxy, proxy_with_url, until,
+    Args, CAPACITY, Harness, MonitoredProxy, auth, credentials, expecting, fake_proxies,
+    http_endpoint, proxy, proxy_with_url, until,
 };
 use crate::health::HealthVerdict;
 
@@ -169,4 +171,67 @@ async fn failures_of_most_proxies_with_one_secret_are_correlated() {
         correlated_reason(&harness.engine.verdict("good").unwrap()),
         None
     );
+}
+
+/// The reason of the correlated failure of a managed proxy whose probe URL the operator may not
+/// request itself.
+async fn reason_with_private_url(proxy_address: SocketAddr) -> Option<String> {
+    let mut harness = Harness::with(CAPACITY, Args::default()).await;
+    let url = format!("http://{}/", closed_port());
+    let managed = MonitoredProxy {
+        managed: true,
+        ..proxy_with_url("one", http_endpoint(proxy_address), &url)
+    };
+    let verdict = harness.first_verdict(managed).await;
+    assert_eq!(verdict.healthy, Some(false));
+    correlated_reason(&verdict).map(str::to_owned)
+}
+
+#[tokio::test]
+async fn a_private_url_counts_only_against_a_machine_that_does_not_answer() {
+    let answering = fake_proxies::responding("HTTP/1.1 503 Service Unavailable\r\n\r\n").await;
+    let reason = reason_with_private_url(answering).await;
+    assert_eq!(reason.as_deref(), Some("CheckUnconfirmed"));
+    assert_eq!(reason_with_private_url(closed_port()).await, None);
+}
+
+/// A target that drops all packets makes a working proxy seem to hang.
+#[tokio::test]
+async fn a_machine_that_waits_for_its_target_still_answers_by_itself() {
+    let waiting = fake_proxies::proxy(|mut client| async move {
+        let head = fake_proxies::read_head(&mut client).await?;
+        if !head.starts_with(b"OPTIONS * ") {
+            std::future::pending::<()>().await;
+        }
+        client.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await
+    });
+    let mut harness = Harness::with(CAPACITY, Args::default()).await;
+    let url = format!("http://{}/", closed_port());
+    let managed = MonitoredProxy {
+        managed: true,
+        ..proxy_with_url("one", http_endpoint(waiting.await.0), &url)
+    };
+    let timeout = managed.health_check.timeout();
+    harness.add(managed).await;
+    harness.start_next_probe().await;
+    harness.wait_until_idle().await;
+    harness.clock.advance(timeout);
+    harness.next_change().await;
+    let verdict = harness.engine.verdict("one").unwrap();
+    assert_eq!(verdict.reason, "ProbeTimedOut");
+    assert_eq!(correlated_reason(&verdict), Some("CheckUnconfirmed"));
+}
+
+#[tokio::test]
+async fn no_direct_probe_can_confirm_an_expected_exit() {
+    let mut harness = Harness::new().await;
+    let endpoint = harness
+        .create_instance("good", None, Behaviour::Normal)
+        .await;
+    let mut managed = proxy("one", endpoint);
+    managed.managed = true;
+    managed.health_check.expect = Some(expecting("192.0.2.1"));
+    let verdict = harness.first_verdict(managed).await;
+    assert_eq!(verdict.reason, "WrongExitIP");
+    assert_eq!(correlated_reason(&verdict), Some("CheckUnconfirmed"));
 }

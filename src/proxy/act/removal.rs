@@ -74,7 +74,8 @@ impl Executor<'_> {
     fn was_deleted_by_others(&self) -> bool {
         // The operator sets Provisioned to False when it deletes an instance.
         let provisioned = self.proxy.condition(conditions::PROVISIONED);
-        let should_exist = provisioned.is_some_and(|condition| condition.status == "True");
+        let should_exist = provisioned.is_some_and(|condition| condition.status == "True")
+            || instance_facts::is_down(self.proxy);
         let was_reclaimed = self.observed.gone == Some(GoneCause::Reclaimed);
         should_exist && !was_reclaimed
     }

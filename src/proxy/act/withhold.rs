@@ -50,18 +50,19 @@ pub(super) fn reserve_allowance(
         .try_reserve(proxy, allowance, cloud_init_failed, &*ctx.clock)
 }
 
-/// Whether the proxy is healthy, or has worked before and is unhealthy only because the target of
-/// the probes is down. All proxies are unhealthy at once then.
+/// Whether the proxy is healthy, or has worked before and is unhealthy only because of its health
+/// check or the target of the probes. All proxies are unhealthy at once then.
 fn probably_works(proxy: &Proxy) -> bool {
     if proxy.is_healthy() {
         return true;
     }
     let correlated = proxy.condition(conditions::CORRELATED);
-    let is_probe_target_down = correlated.is_some_and(|condition| {
-        condition.status == "True" && condition.reason == conditions::REASON_DIRECT_PROBE_FAILED
+    let is_check_at_fault = correlated.is_some_and(|condition| {
+        condition.reason == conditions::REASON_DIRECT_PROBE_FAILED
+            || condition.reason == conditions::REASON_CHECK_UNCONFIRMED
     });
     // Only a successful probe sets the latency.
     let status = proxy.status.as_ref();
     let has_worked = status.is_some_and(|status| status.latency_milliseconds.is_some());
-    is_probe_target_down && has_worked
+    is_check_at_fault && has_worked
 }

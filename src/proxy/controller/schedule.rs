@@ -84,7 +84,7 @@ fn schedule_after_action(
         Action::Drain(_) | Action::Delete(_) | Action::AwaitDeletion => polls.deletion,
         Action::PublishEndpoint | Action::Wait if is_draining(proxy, observed) => polls.deletion,
         Action::PublishEndpoint if !proxy.is_managed() => return Next::await_change(),
-        Action::PublishEndpoint | Action::AwaitAllowance => {
+        Action::PublishEndpoint | Action::AwaitRestart | Action::AwaitAllowance => {
             let mut soonest = next_poll;
             if let Some(withheld) = &outcome.withheld
                 && let Some(retry_after) = withheld.retry_after

@@ -158,7 +158,11 @@ impl Builder<'_> {
         } else {
             self.remove(c::LOGINS_OUTDATED);
         }
-        if let Some(CorrelatedFailure { reason, message }) = &verdict.correlated_failure {
+        // An unconfirmed check does not keep an instance that has never passed a probe.
+        let correlated = verdict.correlated_failure.as_ref().filter(|it| {
+            it.reason != c::REASON_CHECK_UNCONFIRMED || !self.pass.proxy.is_unproven()
+        });
+        if let Some(CorrelatedFailure { reason, message }) = correlated {
             let update = ConditionUpdate::new(c::CORRELATED, true, reason, message.as_str());
             self.set(update);
         } else {

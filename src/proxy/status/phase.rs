@@ -53,6 +53,8 @@ impl Builder<'_> {
         match self.pass.action {
             Action::PublishEndpoint | Action::Drain(_) if deleting => Phase::Draining,
             Action::PublishEndpoint => self.phase_in_use(),
+            Action::AwaitRestart if self.pass.proxy.spec.drain => self.phase_in_use(),
+            Action::AwaitRestart => Phase::Unhealthy,
             Action::AddFinalizer
             | Action::GenerateCredentials
             | Action::ClearId

@@ -2,16 +2,17 @@
 //! `Provisioned`, and `termination`, which says why the instance is being removed. `self.pass` is
 //! the present reconciliation.
 //!
-//! The reason `Preempted` stays until the instance is deleted, even while the provider refuses the
-//! delete, because lease-apiserver revokes leases by this reason.
+//! The reasons `Preempted`, `Stopping` and `Stopped` stay while calls to the provider fail, because
+//! lease-apiserver revokes leases by them.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::endpoint::Endpoint;
 use crawl_api::proxy::{Termination, TerminationCause};
-use providers::{GoneCause, Instance};
+use providers::{GoneCause, Instance, InstanceState};
 use runtime_kit::ErrorClass;
 
 use super::{Builder, Pass};
+use crate::instance_facts;
 use crate::proxy::failure::ProvisioningFailure;
 use crate::proxy::observed::ReconcileMode;
 use crate::proxy::plan::Action;
@@ -33,7 +34,7 @@ impl Builder<'_> {
                 match (&observed.instance, &proxy.spec.endpoint) {
                     (Some(instance), _) => self.publish_instance(instance),
                     (None, Some(endpoint)) => self.publish_external(endpoint.clone()),
-                    (None, None) => {},
+                    (None, None) => self.set_not_found(),
                 }
             },
             Action::AddFinalizer | Action::GenerateCredentials => {
@@ -43,6 +44,7 @@ impl Builder<'_> {
                 let message = "the instance does not run yet, or has no address";
                 self.set_requested(c::REASON_PROVISIONING, message);
             },
+            Action::AwaitRestart => self.set_stopped(),
             Action::AwaitInstance => {
                 // If the condition shows the error of the create, keep it, because it says more.
                 let provisioned = proxy.condition(c::PROVISIONED);
@@ -62,7 +64,7 @@ impl Builder<'_> {
             Action::AwaitDeletion | Action::ClearId => {
                 self.clear_address();
                 // If the operator had deleted the instance, Provisioned would be False already.
-                if self.is_true(c::PROVISIONED) {
+                if self.is_true(c::PROVISIONED) || instance_facts::is_down(proxy) {
                     self.set_terminating(if deleting {
                         TerminationCause::ObjectDeleted
                     } else if observed.gone == Some(GoneCause::Reclaimed) {
@@ -81,6 +83,41 @@ impl Builder<'_> {
             Action::Wait => self.set_waiting(),
             Action::StoreHash | Action::RemoveFinalizer => {},
         }
+    }
+
+    /// Shows that the provider does not find an instance whose proxy still answers.
+    fn set_not_found(&mut self) {
+        if !self.pass.observed.still_answers {
+            return;
+        }
+        let message = "the provider does not find the instance, but its proxy still answers, so it is kept. If \
+                       the provider's credentials now belong to another account, put the old ones back, or \
+                       delete the instance in the old account";
+        let reason = c::REASON_INSTANCE_NOT_FOUND;
+        self.set(ConditionUpdate::new(c::PROVISIONED, true, reason, message));
+    }
+
+    /// Shows that the operator waits for a stopped instance to be started again.
+    fn set_stopped(&mut self) {
+        let Pass {
+            proxy, observed, ..
+        } = *self.pass;
+        let state = observed.instance.as_ref().map(|instance| instance.state);
+        let (reason, event) = if state == Some(InstanceState::Stopping) {
+            (c::REASON_STOPPING, "is being stopped or deleted")
+        } else {
+            (c::REASON_STOPPED, "is stopped")
+        };
+        let message = if proxy.spec.drain {
+            format!("the instance {event}, and not by the operator")
+        } else {
+            format!(
+                "the instance {event}, and not by the operator; it is replaced unless it is started within \
+                 unhealthyTimeoutSeconds ({} s), or the condition Withheld says otherwise",
+                proxy.spec.unhealthy_timeout_seconds
+            )
+        };
+        self.set_requested(reason, &message);
     }
 
     /// Shows why the operator can do nothing, if the provider is unknown or the Proxy is paused.
@@ -201,8 +238,8 @@ impl Builder<'_> {
                 "the instance did not run within provisioningTimeoutSeconds and is replaced"
             },
             TerminationCause::UnhealthyTimedOut => {
-                let message = "the instance was unhealthy for longer than unhealthyTimeoutSeconds \
-                               and is replaced";
+                let message = "the instance was unhealthy or stopped for longer than \
+                               unhealthyTimeoutSeconds and is replaced";
                 if let Some(line) = &self.pass.observed.cloud_init_error {
                     return cloud_init_errors::append(message, line);
                 }
@@ -263,6 +300,14 @@ impl Builder<'_> {
             return;
         }
         let provisioned = !refused && self.is_true(c::PROVISIONED);
+        if instance_facts::is_stopped(proxy) && self.pass.action == Action::Wait {
+            let message = format!(
+                "the instance was stopped; the last call to the provider failed: {message}"
+            );
+            let reason = c::REASON_STOPPED;
+            self.set(ConditionUpdate::new(c::PROVISIONED, false, reason, message));
+            return;
+        }
         let reason = failure.reason;
         self.set(ConditionUpdate::new(
             c::PROVISIONED,

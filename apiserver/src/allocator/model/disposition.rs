@@ -32,6 +32,7 @@ impl LeaseDisposition {
         if let Some(lost) = provisioned.filter(|condition| condition.status == "False") {
             for reason in [
                 conditions::REASON_PREEMPTED,
+                conditions::REASON_STOPPING,
                 conditions::REASON_STOPPED,
                 conditions::REASON_INSTANCE_LOST,
             ] {

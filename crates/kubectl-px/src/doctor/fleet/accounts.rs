@@ -12,11 +12,12 @@ use crate::finding::remedies::{instance_remedy, provisioning_cause};
 use crate::finding::{Finding, Level, Scope, Topic};
 
 /// Reasons that concern the account, not a single proxy.
-const ACCOUNT_REASONS: [(&str, Level); 7] = [
+const ACCOUNT_REASONS: [(&str, Level); 8] = [
     (c::REASON_CREDENTIALS_REJECTED, Level::Fail),
     (c::REASON_FORBIDDEN, Level::Fail),
     (c::REASON_UNKNOWN_PROVIDER, Level::Fail),
     (c::REASON_QUOTA_EXCEEDED, Level::Warn),
+    (c::REASON_INSTANCE_NOT_FOUND, Level::Warn),
     (c::REASON_OUT_OF_STOCK, Level::Warn),
     (c::REASON_RATE_LIMITED, Level::Warn),
     (c::REASON_PROVIDER_ERROR, Level::Warn),

@@ -23,7 +23,7 @@ pub(super) fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Find
     for problem in objects_with_condition(proxies, pools, c::CORRELATED, |_, _| ()) {
         let finding = problem.finding(Level::Warn, "correlated", Topic::Correlated);
         findings.push(finding.remedy(
-            "check the vendor or the network that the message names. These proxies are not replaced until this ends",
+            "check the vendor, the network or the health check that the message names. These proxies are not replaced until this ends",
         ));
     }
     findings.extend(check_manual_stops(proxies));
