@@ -184,6 +184,11 @@ pub(crate) fn is_relocatable(member: &Proxy, now: Timestamp) -> bool {
 /// its create is withheld with the reason `CreatesFailing`.
 pub(crate) fn is_refused(member: &Proxy, now: Timestamp) -> bool {
     let is_create_withheld = reason(member, c::WITHHELD) == Some(c::REASON_CREATES_FAILING);
+    (is_create_withheld && !member.has_instance()) || is_refused_by_provider(member, now)
+}
+
+/// Whether the provider has refused a member an instance, or still fails after [`PROVIDER_TIMEOUT`].
+pub(crate) fn is_refused_by_provider(member: &Proxy, now: Timestamp) -> bool {
     let has_clear_refusal = matches!(
         reason(member, c::PROVISIONED),
         Some(
@@ -195,8 +200,7 @@ pub(crate) fn is_refused(member: &Proxy, now: Timestamp) -> bool {
         )
     );
     let has_waited = provider_deadline(member).is_some_and(|end| end <= now);
-    let is_turned_away = is_create_withheld || has_clear_refusal || has_waited;
-    !member.has_instance() && is_turned_away
+    !member.has_instance() && (has_clear_refusal || has_waited)
 }
 
 /// If the member's provider fails, returns the time from which the member counts as refused.

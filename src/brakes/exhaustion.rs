@@ -19,11 +19,16 @@ use kube::ResourceExt;
 use parking_lot::Mutex;
 
 use crate::placement::{
-    PlacementState, describe, index_of, is_refused, lacks_capacity, stock_message,
+    PlacementState, describe, index_of, is_refused, is_refused_by_provider, lacks_capacity,
+    stock_message,
 };
 
 /// How long new members avoid a placement that has given a member no machine.
 pub(crate) const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
+
+/// A restart or a resume lets members buy whose creates were withheld. They get this time to show
+/// that, or the pool would delete them with the machines that they have just bought.
+const TIME_TO_TRY_AFRESH: Duration = Duration::from_secs(30);
 
 /// A spot placement is exhausted if it has had more preemptions than this within
 /// [`PREEMPTION_WINDOW`].
@@ -46,6 +51,8 @@ struct PoolMemory {
     exhausted: HashMap<PoolPlacement, Exhaustion>,
     /// The tokens of the pool's `replaceRequests`, and the time of `kubectl px resume`, at its last reconciliation.
     tokens: BTreeSet<String>,
+    /// The monotonic time at which this memory has begun, or was last cleared.
+    since: Option<Duration>,
 }
 
 impl PoolMemory {
@@ -60,8 +67,9 @@ impl PoolMemory {
             .map(|it| it.token.clone())
             .chain(pool.annotations().get(names::ANNOTATION_RESUME).cloned())
             .collect();
-        if !tokens.is_subset(&self.tokens) {
+        if self.since.is_none() || !tokens.is_subset(&self.tokens) {
             self.exhausted.clear();
+            self.since = Some(elapsed);
         }
         self.tokens = tokens;
         let placements = &pool.spec.placements;
@@ -135,10 +143,18 @@ impl ExhaustedPlacements {
         let memory = pools.entry(pool.uid().unwrap_or_default()).or_default();
         // This comes first, so that a problem which members still show is recorded again below.
         memory.forget_refusals(pool, elapsed);
+        let tries_afresh = memory
+            .since
+            .is_some_and(|at| elapsed < at + TIME_TO_TRY_AFRESH);
+        let refusal = if tries_afresh {
+            is_refused_by_provider
+        } else {
+            is_refused
+        };
         let mut states = Vec::new();
         let mut messages = Vec::new();
         for (placement, its_members) in placements.iter().zip(group_by_placement(pool, members)) {
-            let problem = describe_problem(placement, &its_members, now);
+            let problem = describe_problem(placement, &its_members, refusal, now);
             if let Some(problem) = &problem {
                 let is_news = !memory.exhausted.contains_key(placement);
                 if is_news {
@@ -192,6 +208,7 @@ fn uses_quota(member: &Proxy) -> bool {
 fn describe_problem(
     placement: &PoolPlacement,
     members: &[&Proxy],
+    is_refused: fn(&Proxy, Timestamp) -> bool,
     now: Timestamp,
 ) -> Option<String> {
     // A paused member does not try again, so its refusal may be very old.
