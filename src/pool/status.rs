@@ -20,7 +20,7 @@ use super::limits::{LimitedBy, SUPPORTED_MEMBERS};
 use super::list::members::ListState;
 use super::member::{Member, Readiness};
 use super::obstacles::{
-    compute_overdue_passwords, compute_paused, describe_wait, withheld_by_pause,
+    compute_overdue_passwords, compute_paused, describe_wait, first_few, withheld_by_pause,
 };
 use super::placement_status::compute_placements_met;
 use super::plan::{Action, plan};
@@ -29,8 +29,8 @@ use super::requests::compute_requests_valid;
 use super::rollout::Rollout;
 use super::state::PoolState;
 use super::surplus::compute_shrinking;
-use super::trials::{compute_stopped, describe_avoided};
-use crate::references;
+use super::trials::compute_stopped;
+use crate::{placement, references};
 
 /// How many failing members a condition describes.
 const MAX_FAILURES: usize = 3;
@@ -421,10 +421,16 @@ fn limited(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
             count(replicas, "member")
         )
     };
-    // The limit might pay for more members in a placement that the pool avoids.
-    let message = match describe_avoided(state) {
-        Some(avoided) => format!("{message}; {avoided}"),
-        None => message,
+    // The price limit might pay for more members in a placement that the pool avoids.
+    let avoided = state
+        .placements
+        .iter()
+        .filter(|it| it.exhausted && !it.placement.paused);
+    let message = match first_few(avoided.map(|it| placement::describe(&it.placement))) {
+        Some(names) if reason == c::REASON_PRICE_LIMIT && !blocked => format!(
+            "{message}; the pool avoids {names} for lack of working machines, and kubectl px resume lets it try again"
+        ),
+        Some(_) | None => message,
     };
     Some(ConditionUpdate::new(c::WITHHELD, true, reason, message))
 }

@@ -9,7 +9,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::expectations::Expectations;
 use super::state::PoolState;
 use super::status;
-use super::tests::{at, member, pool, provisioned, state_at};
+use super::tests::{
+    at, member, member_at, placed, pool, provisioned, set_not_provisioned, state_at,
+    state_with_placements,
+};
+use crate::brakes::exhaustion::ExhaustedPlacements;
 
 fn ready_member(name: &str) -> Proxy {
     provisioned(member(name, 0), Phase::Ready)
@@ -79,6 +83,32 @@ fn a_limit_counts_a_single_member_in_the_singular() {
     let text = message(&blocked, c::WITHHELD);
     let expected = "the present 1 member, so 1 outdated one could not be replaced and stays.";
     assert!(text.contains(expected), "{text}");
+}
+
+#[test]
+fn a_price_limit_names_the_cheaper_placement_that_the_pool_avoids() {
+    let mut pool = placed(3);
+    for (placement, price) in pool.spec.placements.iter_mut().zip(["1", "3", "3"]) {
+        placement.price_per_hour = Some(price.into());
+    }
+    pool.spec.limits = Some(PoolLimits {
+        price_per_hour: Some("2".into()),
+        ..PoolLimits::default()
+    });
+    let mut refused = member_at(&pool, "a", 0);
+    set_not_provisioned(&mut refused, c::REASON_OUT_OF_STOCK);
+    let exhausted = ExhaustedPlacements::default();
+    state_with_placements(&pool, &[refused], &exhausted, 0);
+    // The pool has deleted that member, so nothing else shows the cause.
+    let (state, _) = state_with_placements(&pool, &[], &exhausted, 1);
+    assert_eq!(
+        message(
+            &status::compute_status(&pool, &state, None, at(60)),
+            c::WITHHELD
+        ),
+        "limits.pricePerHour (2) allows 0 of 3 members; the pool avoids placement a (spot) for lack of working \
+         machines, and kubectl px resume lets it try again"
+    );
 }
 
 #[test]
