@@ -10,23 +10,26 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use crawl_api::names;
-use crawl_api::proxy::WholeHours;
+use crawl_api::proxy::{HealthCheck, WholeHours};
 use crawl_api::proxy_secret::ProxySecret;
 use futures::FutureExt;
 use mock_cloud::client::Client;
 use mock_cloud::faults::{FailWith, Fault};
 use mock_cloud::model::Labels;
-use providers::{Created, Error, Instance, InstanceRequest, Listing, Provider, Tags};
+use providers::{
+    Created, Error, Instance, InstanceRequest, InstanceState, Listing, Provider, Tags,
+};
 use runtime_kit::{Clock, ErrorClass};
 
 use super::history::{
-    BootFault, CreateFault, DEFAULT_TYPE, DEFAULT_ZONE, FIRST_CLOUD, SECOND_CLOUD, Setup,
-    ZONE_OF_SECOND_CLOUD, place, provider_of,
+    BootFault, CreateFault, DEAD_PROBE_URL, DEFAULT_TYPE, DEFAULT_ZONE, FIRST_CLOUD, SECOND_CLOUD,
+    Setup, ZONE_OF_SECOND_CLOUD, place, provider_of,
 };
 use super::promises;
 use super::world::SharedWorld;
@@ -57,6 +60,12 @@ pub(super) struct Machine {
     serves_from: Duration,
     /// When the cloud has ended it, or when it has broken down.
     pub serves_until: Duration,
+    /// Why it has stopped serving, unless it has been started again.
+    pub stop_cause: Option<StopCause>,
+    /// The times at which it was down, before it was started again.
+    pub past_outages: Vec<Range<Duration>>,
+    /// It is in an account for which the operator has no credentials at present.
+    is_hidden: bool,
     /// When it was deleted. It still exists for [`DELETE_TIME`] after that.
     pub deleted: Duration,
 }
@@ -116,7 +125,7 @@ impl Machine {
         self.created + Duration::from_hours(self.started_hours(now))
     }
 
-    fn has_id(&self, id: &str) -> bool {
+    pub(super) fn has_id(&self, id: &str) -> bool {
         id.rsplit('/').next() == Some(&self.key)
     }
 }
@@ -154,10 +163,12 @@ pub(super) struct Cloud {
 }
 
 /// Why a machine stops serving.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StopCause {
     /// The cloud stops the machine, and says so.
     Preemption,
+    /// The owner stops the machine. It looks like a preempted one, but may be started again.
+    Shutdown,
     /// The machine keeps running, and only probes notice the failure.
     Breakdown,
 }
@@ -254,10 +265,50 @@ impl Cloud {
             return false;
         };
         machine.serves_until = now;
+        machine.stop_cause = Some(cause);
         if cause == StopCause::Preemption {
             at_once(self.client.preempt(&machine.zone, &machine.key));
         }
         true
+    }
+
+    /// Lets the machines serve again that were shut down or have broken down. Returns their keys.
+    pub(super) fn start_all(&mut self) -> Vec<String> {
+        let now = self.clock.elapsed();
+        let mut started = Vec::new();
+        for machine in &mut self.machines {
+            let can_start = matches!(
+                machine.stop_cause,
+                Some(StopCause::Shutdown | StopCause::Breakdown)
+            );
+            if can_start && machine.deleted == Duration::MAX {
+                machine.past_outages.push(machine.serves_until..now);
+                machine.serves_until = Duration::MAX;
+                machine.stop_cause = None;
+                started.push(machine.key.clone());
+            }
+        }
+        started
+    }
+
+    /// Hides the machines that the operator sees, and shows the others.
+    pub(super) fn switch_account(&mut self) {
+        for machine in &mut self.machines {
+            machine.is_hidden = !machine.is_hidden;
+        }
+    }
+
+    /// An instance of the mock cloud as the operator sees it, because the mock knows neither other
+    /// accounts nor machines that start again.
+    fn show(&self, mut instance: Instance) -> Option<Instance> {
+        let Some(machine) = self.machines.iter().find(|it| it.has_id(&instance.id)) else {
+            return Some(instance);
+        };
+        if machine.stop_cause == Some(StopCause::Shutdown) && machine.deleted == Duration::MAX {
+            instance.state = InstanceState::Stopped;
+            instance.ip = None;
+        }
+        (!machine.is_hidden).then_some(instance)
     }
 
     /// How the machine at a proxy's address answers a probe.
@@ -270,15 +321,22 @@ impl Cloud {
         };
         let login = proxy.credentials.clone().map(ProxySecret::Password);
         match self.machines.iter().find(listens) {
-            Some(machine) if machine.request.auth == login => Reaction::Serves,
-            Some(_) => Reaction::RefusesLogin,
             None => Reaction::IsDown,
+            Some(machine) if machine.request.auth != login => Reaction::RefusesLogin,
+            Some(_) if proxy.health_check.expect.is_some() => {
+                Reaction::HasOtherExit(proxy.endpoint.host.parse().unwrap())
+            },
+            Some(_) if is_spoilt(&proxy.health_check) => Reaction::CannotReachTarget,
+            Some(_) => Reaction::Serves,
         }
     }
 
     /// Decides how a create fails, if it does, and records a refusal. A repeated create never
     /// fails. A refusal, a broken cloud-init and a place's boot fault come first, and leave `create_faults` to later creates.
-    fn choose_fault(&mut self, request: &InstanceRequest) -> Option<Fault> {
+    ///
+    /// A machine that is bought for a spoilt health check never serves, so that the checks know of
+    /// its failed boot.
+    fn choose_fault(&mut self, request: &InstanceRequest, has_spoilt_check: bool) -> Option<Fault> {
         let place = place_of(request);
         if self.existing().any(|it| it.request.name == request.name) {
             return None;
@@ -305,7 +363,7 @@ impl Cloud {
                 "cloud-init[1]: util.py[WARNING]: Running module scripts-user failed".into();
             return Some(Fault::FailBootstrap { console });
         }
-        if self.boot_fault(place).is_some() {
+        if self.boot_fault(place).is_some() || has_spoilt_check {
             let console = String::new();
             return Some(Fault::FailBootstrap { console });
         }
@@ -357,6 +415,9 @@ impl Cloud {
             created: now,
             serves_from: now.saturating_add(boot_time),
             serves_until: Duration::MAX,
+            stop_cause: None,
+            past_outages: Vec::new(),
+            is_hidden: false,
             deleted: Duration::MAX,
         };
         match self.boot_fault(place_of(request)) {
@@ -388,6 +449,11 @@ impl Cloud {
             }
         }
     }
+}
+
+/// Whether no machine passes this health check.
+pub(super) fn is_spoilt(check: &HealthCheck) -> bool {
+    check.expect.is_some() || check.probe_url == DEAD_PROBE_URL
 }
 
 fn place_of(request: &InstanceRequest) -> &str {
@@ -434,8 +500,11 @@ impl Provider for WatchedProvider {
     async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
         self.arrive().await?;
         let fault = {
-            let cloud = &mut self.world.lock().cloud;
-            let fault = cloud.choose_fault(request);
+            let mut world = self.world.lock();
+            let proxy = world.proxy_with_uid(&request.tags[names::TAG_PROXY_UID]);
+            let has_spoilt_check = proxy.is_some_and(|it| is_spoilt(&it.spec.health_check));
+            let cloud = &mut world.cloud;
+            let fault = cloud.choose_fault(request, has_spoilt_check);
             if let Some(fault) = fault.clone() {
                 at_once(cloud.client.add_create_faults(1, fault));
             }
@@ -470,7 +539,9 @@ impl Provider for WatchedProvider {
     async fn get(&self, id: &str) -> Result<Option<Instance>, Error> {
         self.arrive().await?;
         let found = self.mock.get(id).await?;
-        self.world.lock().cloud.record_addresses(&found);
+        let cloud = &mut self.world.lock().cloud;
+        let found = found.and_then(|it| cloud.show(it));
+        cloud.record_addresses(&found);
         Ok(found)
     }
 
@@ -501,8 +572,10 @@ impl Provider for WatchedProvider {
         self.arrive().await?;
         let mut listing = self.mock.list_all_zones(tags).await?;
         let is_own = |it: &Instance| provider_of(&it.zone) == self.name;
-        listing.instances.retain(is_own);
-        self.world.lock().cloud.record_addresses(&listing.instances);
+        let cloud = &mut self.world.lock().cloud;
+        let own = listing.instances.into_iter().filter(is_own);
+        listing.instances = own.filter_map(|it| cloud.show(it)).collect();
+        cloud.record_addresses(&listing.instances);
         Ok(listing)
     }
 

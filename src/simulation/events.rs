@@ -13,14 +13,15 @@ use std::time::Duration;
 use crawl_api::names;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{DeletionPolicy, Proxy};
+use k8s_openapi::ByteString;
 use kube::ResourceExt;
 use kube::api::Preconditions;
 use serde_json::{Value, json};
 
-use super::cloud::{BROKEN, StopCause};
+use super::cloud::{BROKEN, StopCause, is_spoilt};
 use super::history::{
-    self, BootFault, CLOUD_INIT, DEFAULT_ZONE, Edit, Event, LOGIN, PLACES, Pick, Selection,
-    placement, price_text,
+    self, BootFault, CLOUD_INIT, COPY_OF_CLOUD_INIT, CheckFault, DEAD_PROBE_URL, DEFAULT_ZONE,
+    Edit, Event, LOGIN, PLACES, PROBE_URL, Pick, Selection, placement, price_text,
 };
 use super::kubernetes::{Author, Kind, Object, Part, Propagation};
 use super::promises;
@@ -39,6 +40,7 @@ pub(super) fn apply(world: &mut World, event: Event) {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "each event has one short arm")]
 fn carry_out(world: &mut World, event: Event) -> Option<String> {
     let now = world.now();
     Some(match event {
@@ -49,17 +51,20 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
         Event::ChangeCloudInit { works } => {
             let word = if works { "good" } else { BROKEN };
             let data = cloud_init_data(&format!("{word} version {}", now.as_secs()));
-            patch(world, Kind::Secret, CLOUD_INIT, &json!({"data": data}));
+            write_cloud_init(world, &data);
+            world.judge.last_new_secret = Some(now);
             format!("The owner writes a {word} cloud-init into the Secret.")
         },
         Event::RestoreCloudInit => {
-            let data = cloud_init_data(FIRST_CLOUD_INIT);
-            patch(world, Kind::Secret, CLOUD_INIT, &json!({"data": data}));
+            write_cloud_init(world, &cloud_init_data(FIRST_CLOUD_INIT));
+            world.judge.last_new_secret = Some(now);
             "The owner writes the first cloud-init into the Secret.".into()
         },
+        Event::ReformatCloudInit => reformat_cloud_init(world),
         Event::ChangePassword => {
             let data = login_data(&format!("password-{}", now.as_secs()));
             patch(world, Kind::Secret, LOGIN, &json!({"data": data}));
+            world.judge.last_new_secret = Some(now);
             format!("The owner changes the password in the Secret {LOGIN}.")
         },
         Event::Pause(pick) => {
@@ -78,8 +83,16 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             let name = drain(world, pick)?;
             format!("The owner drains {name}.")
         },
+        Event::UndrainAll => undrain_all(world),
+        Event::Maintain(pick, cause) => {
+            let name = stop_machine(world, pick, cause)?;
+            patch_proxy_spec(world, &name, &json!({"drain": true}));
+            format!("The owner drains {name}, and takes its machine down ({cause:?}).")
+        },
+        Event::SpoilCheck(pick, fault) => spoil_check(world, pick, fault)?,
+        Event::RepairChecks => repair_checks(world)?,
         Event::Retire(pick) => {
-            let replicas = world.live_pool()?.spec.replicas;
+            let replicas = world.live_pool()?.replicas();
             let name = drain(world, pick)?;
             let scaled = edit_pool(world, Edit::Scale((replicas - 1).max(0)))?;
             format!("The owner drains {name}, and {scaled}.")
@@ -140,6 +153,18 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             let name = stop_machine(world, pick, StopCause::Breakdown)?;
             format!("The machine of {name} stops serving.")
         },
+        Event::StopAll => {
+            let uids: Vec<_> = world.proxies().filter_map(|it| it.uid()).collect();
+            for uid in uids {
+                world.cloud.stop(&uid, StopCause::Shutdown);
+            }
+            "A schedule stops all machines that serve.".into()
+        },
+        Event::StartAll => start_all(world)?,
+        Event::SwitchAccount => {
+            world.cloud.switch_account();
+            "The operator gets the credentials of the other account.".into()
+        },
         Event::NextCreate(create_fault) => {
             world.cloud.create_faults.push_back(create_fault);
             format!("The next create will have the fault {create_fault:?}.")
@@ -157,6 +182,90 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             format!("The operator will be killed after {after_writes} writes.")
         },
     })
+}
+
+/// Writes this data into each Secret that has the cloud-init.
+fn write_cloud_init(world: &mut World, data: &Value) {
+    for name in [CLOUD_INIT, COPY_OF_CLOUD_INIT] {
+        if world.kubernetes.get(Kind::Secret, name).is_ok() {
+            patch(world, Kind::Secret, name, &json!({"data": data}));
+        }
+    }
+}
+
+fn reformat_cloud_init(world: &mut World) -> String {
+    let text = world.secret_text(CLOUD_INIT, "cloud-init");
+    let lines: Vec<_> = text.trim_end().lines().collect();
+    let text = if text.contains('\r') {
+        lines.join("\n")
+    } else {
+        lines.join("\r\n") + "\r\n\r\n"
+    };
+    write_cloud_init(world, &json!({"cloud-init": ByteString(text.into())}));
+    "The owner's editor changes the line ends of the cloud-init.".into()
+}
+
+/// The name of the Secret with the cloud-init that the pool does not use. It is created if need be.
+fn other_cloud_init(world: &mut World, pool: &ProxyPool) -> &'static str {
+    if world
+        .kubernetes
+        .get(Kind::Secret, COPY_OF_CLOUD_INIT)
+        .is_err()
+    {
+        let mut copy = json!(world.kubernetes.get(Kind::Secret, CLOUD_INIT).unwrap());
+        copy["metadata"]["name"] = COPY_OF_CLOUD_INIT.into();
+        world.create(Kind::Secret, &copy);
+    }
+    if json!(pool.spec.template.spec.cloud_init)["secretRef"]["name"] == CLOUD_INIT {
+        COPY_OF_CLOUD_INIT
+    } else {
+        CLOUD_INIT
+    }
+}
+
+fn start_all(world: &mut World) -> Option<String> {
+    let started = world.cloud.start_all();
+    // Their leases have ended with the outage.
+    world.leases.retain(|it| !started.contains(&it.machine));
+    (!started.is_empty()).then(|| "The machines that were down work again.".into())
+}
+
+fn undrain_all(world: &mut World) -> String {
+    let drained = world.proxies().filter(|it| it.spec.drain);
+    for proxy in drained.cloned().collect::<Vec<_>>() {
+        // The leases that the drain has ended do not come back.
+        if world.leases_on(&proxy) == 0 {
+            let key = world.machine_of(&proxy).map(|it| it.key.clone());
+            world.leases.retain(|it| Some(&it.machine) != key.as_ref());
+        }
+        patch_proxy_spec(world, &proxy.name_any(), &json!({"drain": false}));
+    }
+    "The owner ends all drains.".into()
+}
+
+fn spoil_check(world: &mut World, pick: Pick, fault: CheckFault) -> Option<String> {
+    let working = world
+        .proxies()
+        .filter(|it| it.is_healthy() && world.has_serving_machine(it));
+    let name = pick_among(working, pick)?.name_any();
+    let check = match fault {
+        CheckFault::WrongExitIp => json!({"expect": {"exitIP": "192.0.2.1"}}),
+        CheckFault::DeadUrl => json!({"probeUrl": DEAD_PROBE_URL}),
+    };
+    patch_proxy_spec(world, &name, &json!({"healthCheck": check}));
+    Some(format!("The owner gives {name} the check {check}."))
+}
+
+fn repair_checks(world: &mut World) -> Option<String> {
+    let spoilt = world
+        .proxies()
+        .filter(|it| is_spoilt(&it.spec.health_check));
+    let names: Vec<_> = spoilt.map(|it| it.name_any()).collect();
+    let check = json!({"expect": null, "probeUrl": PROBE_URL});
+    for name in &names {
+        patch_proxy_spec(world, name, &json!({"healthCheck": check}));
+    }
+    (!names.is_empty()).then(|| "The owner corrects all health checks.".into())
 }
 
 fn spoil_boots(world: &mut World, place: Option<&str>, fault: BootFault) -> String {
@@ -209,6 +318,16 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
     };
     let change = match edit {
         Edit::Scale(replicas) => json!({"replicas": replicas}),
+        Edit::RemoveReplicas => json!({"replicas": null}),
+        Edit::SwapNetworks => {
+            let mut networks = spec.template.spec.auth.as_ref()?.allowed_cidrs.clone();
+            networks.reverse();
+            json!({"template": {"spec": {"auth": {"allowedCIDRs": networks}}}})
+        },
+        Edit::SwapSecret => {
+            let name = other_cloud_init(world, &pool);
+            json!({"template": {"spec": {"cloudInit": {"secretRef": {"name": name}}}}})
+        },
         Edit::NextPort => json!({"template": {"spec": {"port": spec.template.spec.port + 1}}}),
         Edit::Relabel => {
             json!({"template": {"metadata": {"labels": {"changed": world.now().as_secs().to_string()}}}})
@@ -216,8 +335,11 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
         Edit::TogglePlacement(place) => {
             match index_of(place) {
                 Some(index) => drop(placements.remove(index)),
-                None => placements
-                    .push(serde_json::from_value(placement(place, ADDED_PLACEMENT_CENTS)).unwrap()),
+                None => {
+                    let mut added = placement(place, ADDED_PLACEMENT_CENTS);
+                    added["spot"] = placements[0].spot.into();
+                    placements.push(serde_json::from_value(added).unwrap());
+                },
             }
             // The pool keeps its last placement.
             if placements.is_empty() {
@@ -234,7 +356,9 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
             placements[index_of(place)?].price_per_hour = Some(price_text(cents));
             json!({"placements": placements})
         },
-        Edit::LimitReplicas(more) => json!({"limits": {"replicas": (spec.replicas + more).max(0)}}),
+        Edit::LimitReplicas(more) => {
+            json!({"limits": {"replicas": (pool.replicas() + more).max(0)}})
+        },
         Edit::LimitPrice(more) => {
             let cost = *promises::cost(world, &pool, world.members()).end();
             json!({"limits": {"pricePerHour": price_text(cost.saturating_add_signed(more))}})

@@ -176,7 +176,9 @@ fn a_pool_that_has_stopped_still_replaces_a_machine_that_has_served() {
         (40, Event::Preempt(Pick(0))),
         (0, Event::Preempt(Pick(1))),
     ];
-    let outcome = run_without_breach(&History::of_plain_pool(1, &["a", "b"], &events));
+    let mut history = History::of_plain_pool(1, &["a", "b"], &events);
+    history.setup.use_spot();
+    let outcome = run_without_breach(&history);
     assert_eq!(places(&outcome, 3, 43), ["a", "b"], "{}", outcome.story);
     assert_eq!(bought(&outcome, 43, 46).len(), 1, "{}", outcome.story);
 }
@@ -220,7 +222,7 @@ fn a_paid_spare_replaces_a_member_that_has_lost_its_machine() {
                 (5, Event::Preempt(member)),
             ];
             let mut history = History::of_plain_pool(3, &["a"], &events);
-            history.setup.pool["usePaidTime"] = true.into();
+            history.setup.use_spot();
             let outcome = run_without_breach(&history);
             assert_eq!(outcome.machines.len(), 3, "{}", outcome.story);
             let later = Duration::from_mins(70);
@@ -228,6 +230,35 @@ fn a_paid_spare_replaces_a_member_that_has_lost_its_machine() {
             assert_eq!(serving.count(), 2, "{}", outcome.story);
         }
     }
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_restart_or_a_resume_costs_one_round_in_a_placement_that_stops_its_machines() {
+    let events = [
+        (0, Event::SellOut("a")),
+        (0, Event::SpoilBoots(Some("b"), BootFault::Stops)),
+        (1, Event::Edit(Edit::Scale(12))),
+        // The members that wait in b buy machines at the restart, so the pool must not delete them then.
+        (
+            0,
+            Event::Kill {
+                after_writes: 7,
+                down_for: Duration::from_mins(2),
+            },
+        ),
+        // Now all members wait in b.
+        (84, Event::RepairBoots),
+        (0, Event::Resume),
+    ];
+    let mut history = History::of_plain_pool(6, &["a", "b"], &events);
+    history.setup.pool["placementPolicy"] = "Spread".into();
+    history.setup.pool["placements"][0]["weight"] = 2.into();
+    let outcome = run_without_breach(&history);
+    let story = &outcome.story;
+    assert!(bought(&outcome, 3, 10).len() <= 12 + 1, "{story}");
+    assert!(bought(&outcome, 10, 85).len() <= 3, "{story}");
+    assert_eq!(bought(&outcome, 85, 200).len(), 12, "{story}");
 }
 
 #[test]

@@ -14,6 +14,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
+use super::cloud::StopCause;
 use super::kubernetes::{Kind, Propagation};
 
 pub(super) const ZONES: [&str; 3] = ["a", "b", "c"];
@@ -33,6 +34,12 @@ pub(super) const SECOND_CLOUD: &str = "other";
 pub(super) const ZONE_OF_SECOND_CLOUD: &str = "c";
 /// The Secret with the cloud-init of all proxies.
 pub(super) const CLOUD_INIT: &str = "cloud-init";
+/// A Secret with the same cloud-init. It exists once the pool has named it.
+pub(super) const COPY_OF_CLOUD_INIT: &str = "same-cloud-init";
+/// The operator refuses to connect to a private address that a user names. So with these URLs, its
+/// direct probes, which use no proxy, open no socket.
+pub(super) const PROBE_URL: &str = "http://127.0.0.1/";
+pub(super) const DEAD_PROBE_URL: &str = "http://127.0.0.1/down";
 /// The Secret with the password of a pool that generates none.
 pub(super) const LOGIN: &str = "login";
 /// A time that is longer than any history.
@@ -56,6 +63,20 @@ pub(super) struct Setup {
     pub refuses_late: bool,
 }
 
+impl Setup {
+    pub(super) fn use_spot(&mut self) {
+        self.pool["template"]["spec"]["placement"] = json!({"spot": true});
+        for placement in self.pool["placements"].as_array_mut().unwrap() {
+            placement["spot"] = true.into();
+        }
+    }
+
+    pub(super) fn allow_two_networks(&mut self) {
+        self.pool["template"]["spec"]["auth"]["allowedCIDRs"] =
+            json!(["192.0.2.0/24", "198.51.100.0/24"]);
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
     /// The time since the step before.
@@ -76,10 +97,18 @@ pub(super) enum Event {
     },
     /// The owner writes the first cloud-init into its Secret again.
     RestoreCloudInit,
+    /// The owner's editor changes only the line ends of the cloud-init, and its last blank lines.
+    ReformatCloudInit,
     ChangePassword,
     Pause(Pick),
     UnpauseAll,
     Drain(Pick),
+    UndrainAll,
+    /// The owner drains a member, and takes its machine down.
+    Maintain(Pick, StopCause),
+    /// The owner gives a working Proxy a health check that no machine passes.
+    SpoilCheck(Pick, CheckFault),
+    RepairChecks,
     /// The owner drains a member and lowers `replicas`, as the manual says for retiring a machine.
     Retire(Pick),
     Delete(Pick, DeletionPolicy, Propagation),
@@ -106,6 +135,13 @@ pub(super) enum Event {
     Preempt(Pick),
     /// The machine of a member keeps running, but no longer answers as a proxy.
     Break(Pick),
+    /// A schedule stops all machines.
+    StopAll,
+    /// All machines that were shut down or have broken down work again, at their old addresses.
+    StartAll,
+    /// The operator gets the credentials of another account, which shows none of the present
+    /// machines, or gets the old ones back.
+    SwitchAccount,
     NextCreate(CreateFault),
     /// A crawler leases a proxy for this time.
     Lease(Pick, Duration),
@@ -122,6 +158,11 @@ pub(super) enum Event {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Edit {
     Scale(i32),
+    RemoveReplicas,
+    /// Reverses `allowedCIDRs`, which replaces no member.
+    SwapNetworks,
+    /// Names the other one of two Secrets with the same cloud-init, which replaces no member.
+    SwapSecret,
     /// Raises the port in the template, so that all members have to be replaced.
     NextPort,
     /// Changes a label in the template, which replaces no member.
@@ -153,6 +194,14 @@ pub(super) enum Selection {
     Mistyped(Pick),
 }
 
+/// Why a working machine fails its health check.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum CheckFault {
+    WrongExitIp,
+    /// The probe's URL is down. It is private, so the operator cannot find that out.
+    DeadUrl,
+}
+
 /// What goes wrong with one create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CreateFault {
@@ -180,7 +229,7 @@ impl History {
         let mut dice = Dice {
             rng: StdRng::seed_from_u64(seed),
         };
-        let setup = dice.setup();
+        let mut setup = dice.setup();
         let mut steps = Vec::new();
         // Most pools are complete before anything happens to them.
         let mut after = dice.seconds(&[0, 10, 150, 150, 150]);
@@ -196,8 +245,17 @@ impl History {
             after = dice.seconds(&[0, 0, 0, 1, 5, 20, 20, 60, 60, 180, 420]);
         }
         // A third of the histories have machines that fail to boot. These draws come last, so that they change no other.
-        if seed % 3 == 1 {
+        let has_failed_boots = seed % 3 == 1;
+        if has_failed_boots {
             dice.add_failed_boots(&mut steps);
+        }
+        // Half of the histories have events that must cost no address.
+        if seed % 2 == 1 {
+            dice.add_false_alarms(&mut setup, &mut steps);
+            // No pause limits the spot machines that a cloud stops while they boot.
+            if !has_failed_boots && dice.percent(30) {
+                setup.use_spot();
+            }
         }
         Self { seed, setup, steps }
     }
@@ -295,9 +353,7 @@ pub(super) fn proxy_spec(auth: Value) -> Value {
     let mut spec = json!({
         "provider": FIRST_CLOUD,
         "cloudInit": {"secretRef": {"name": CLOUD_INIT}},
-        // The operator refuses to connect to a private address that a user names. So with this URL,
-        // its direct probes, which use no proxy, open no socket.
-        "healthCheck": {"probeUrl": "http://127.0.0.1/"},
+        "healthCheck": {"probeUrl": PROBE_URL},
     });
     spec["auth"] = auth;
     spec
@@ -408,8 +464,9 @@ impl Dice {
         if self.percent(15) {
             pool["surplusTimeoutSeconds"] = 300.into();
         }
-        if self.percent(35) {
-            pool["usePaidTime"] = true.into();
+        let uses_paid_time = self.percent(35);
+        if !uses_paid_time {
+            pool["usePaidTime"] = false.into();
         }
         let has_single = self.percent(15);
         let single = if has_single {
@@ -510,6 +567,52 @@ impl Dice {
             let event = self.one_of(&[Event::Resume, Event::RepairBoots, other, other]);
             let after = self.seconds(&[60, 615, 640, 1300]);
             steps.push(Step { after, event });
+        }
+    }
+
+    /// Inserts events that give no reason to replace a machine, or only after some time. Most are
+    /// undone later, possibly after other events.
+    fn add_false_alarms(&mut self, setup: &mut Setup, steps: &mut Vec<Step>) {
+        setup.allow_two_networks();
+        let replicas = i32::try_from(setup.pool["replicas"].as_i64().unwrap()).unwrap();
+        for _ in 0..self.one_of(&[1, 2, 3]) {
+            let (event, remedies) = self.false_alarm(replicas);
+            let mut index = self.rng.random_range(0..=steps.len());
+            let after = self.seconds(&[0, 20, 150, 150]);
+            steps.insert(index, Step { after, event });
+            for event in remedies {
+                if self.percent(75) {
+                    index = (index + self.one_of(&[1, 1, 2])).min(steps.len());
+                    let after = self.seconds(&[20, 120, 280, 500, 900]);
+                    steps.insert(index, Step { after, event });
+                }
+            }
+        }
+    }
+
+    /// An event, and those that undo it.
+    fn false_alarm(&mut self, replicas: i32) -> (Event, Vec<Event>) {
+        match self.rng.random_range(0..100) {
+            0..15 => (Event::StopAll, vec![Event::StartAll]),
+            15..25 => (Event::Break(self.pick()), vec![Event::StartAll]),
+            25..40 => {
+                let cause = self.one_of(&[StopCause::Shutdown, StopCause::Breakdown]);
+                let remedies = vec![Event::StartAll, Event::UndrainAll];
+                (Event::Maintain(self.pick(), cause), remedies)
+            },
+            40..55 => {
+                let fault = self.one_of(&[CheckFault::WrongExitIp, CheckFault::DeadUrl]);
+                let spoil = Event::SpoilCheck(self.pick(), fault);
+                (spoil, vec![Event::RepairChecks])
+            },
+            55..70 => {
+                let peak = Edit::Scale(replicas + self.one_of(&[1, 2, 4]));
+                (Event::Edit(peak), vec![Event::Edit(Edit::Scale(replicas))])
+            },
+            70..77 => (Event::ReformatCloudInit, Vec::new()),
+            77..84 => (Event::Edit(Edit::SwapNetworks), Vec::new()),
+            84..92 => (Event::Edit(Edit::SwapSecret), Vec::new()),
+            _ => (Event::Edit(Edit::RemoveReplicas), Vec::new()),
         }
     }
 

@@ -23,6 +23,7 @@
     reason = "a mistake of the simulation must fail the test, and not pass for a refusal or a missing value"
 )]
 
+mod addresses_tests;
 mod api_server;
 mod cloud;
 mod events;
@@ -42,7 +43,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::cloud::Machine;
-use self::history::{Event, History};
+use self::history::{BootFault, Edit, Event, History, Pick, Selection};
 use self::promises::{Breach, Promise, Verdict};
 use self::world::World;
 
@@ -57,6 +58,8 @@ const QUICK_SEEDS: RangeInclusive<u64> = 0..=5;
 struct HistoryResult {
     breach: Option<Breach>,
     story: String,
+    /// When the history was over.
+    end: Duration,
     /// All machines that were bought, the oldest first.
     machines: Vec<Machine>,
     /// What a cloud would bill that charges for each hour that has begun.
@@ -84,6 +87,7 @@ fn run(history: &History) -> HistoryResult {
             started_hours: machines.map(|it| it.started_hours(world.now())).sum(),
             breach: world.judge.breach.take(),
             story: world.whole_story(),
+            end: world.now(),
             machines: std::mem::take(&mut world.cloud.machines),
         }
     })
@@ -122,6 +126,7 @@ async fn play(world: &Mutex<World>, history: &History) {
     // No excuse lasts for ever: at last, the owner does what the manual says about failing machines.
     if has_boot_fault || has_failing_member(&world.lock()) {
         events::apply(&mut world.lock(), Event::RepairBoots);
+        events::apply(&mut world.lock(), Event::RepairChecks);
         events::apply(&mut world.lock(), Event::Resume);
         watch(world, Duration::MAX).await;
     }
@@ -141,7 +146,9 @@ async fn watch(world: &Mutex<World>, longest: Duration) -> Verdict {
 }
 
 fn has_failing_member(world: &World) -> bool {
-    world.members().any(|it| !world.has_serving_machine(it))
+    world
+        .members()
+        .any(|it| !world.has_serving_machine(it) || cloud::is_spoilt(&it.spec.health_check))
 }
 
 /// Leaves out every event that is not needed to break this promise.
@@ -228,6 +235,44 @@ fn a_resume_lets_a_pool_try_the_placements_that_it_has_avoided() {
 #[ignore = "group: slow"]
 fn a_resume_just_before_a_restart_still_replaces_machines_that_never_served() {
     assert_promises_are_kept(&(95_278..=95_278));
+}
+
+/// Whether a machine was deleted before one that is older.
+fn has_overtaken(outcome: &HistoryResult, newer: usize) -> bool {
+    let (older, rest) = outcome.machines.split_at(newer);
+    older.iter().any(|it| rest[0].deleted < it.deleted)
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_reason_that_was_taken_back_makes_a_member_no_more_urgent() {
+    let events = [
+        (3, Event::Lease(Pick(0), Duration::from_hours(1))),
+        (0, Event::Pause(Pick(0))),
+        (0, Event::ChangeCloudInit { works: true }),
+        (5, Event::Edit(Edit::Request(Selection::All))),
+        (0, Event::RestoreCloudInit),
+        (0, Event::UnpauseAll),
+    ];
+    let outcome = run_without_breach(&History::of_plain_pool(2, &["a"], &events));
+    // Both members are due since the request, so the idle successor goes before the leased one.
+    assert!(has_overtaken(&outcome, 2), "{}", outcome.story);
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn an_edit_counts_from_the_oldest_successor_that_is_left() {
+    let lease = |member| Event::Lease(Pick(member), Duration::from_hours(2));
+    let events = [
+        (3, lease(0)),
+        (0, lease(1)),
+        (0, Event::SpoilBoots(Some("a"), BootFault::NeverServes)),
+        (0, Event::Edit(Edit::NextPort)),
+        // The first successor has just failed in a, and the second one serves in b.
+        (11, Event::ChangeCloudInit { works: true }),
+    ];
+    let outcome = run_without_breach(&History::of_plain_pool(2, &["a", "b"], &events));
+    assert!(has_overtaken(&outcome, 3), "{}", outcome.story);
 }
 
 fn assert_promises_are_kept(seeds: &RangeInclusive<u64>) {

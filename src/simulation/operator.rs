@@ -118,6 +118,7 @@ impl Operator {
             Arc::clone(&clock),
             app::settings(&args, CLUSTER_ID.into(), NAMESPACE),
         );
+        let proxy_context = Arc::new(proxy_context);
         let pool_context = pool::Context::new(
             client,
             proxies.as_reader(),
@@ -125,6 +126,7 @@ impl Operator {
             events,
             Arc::clone(&clock),
         )
+        .with_proxy_controller(Arc::clone(&proxy_context))
         .with_interruptions(pools.as_reader(), CancellationToken::new());
         let mut services = JoinSet::new();
         services.spawn(Arc::new(collector.unwrap()).run(CancellationToken::new()));
@@ -135,7 +137,7 @@ impl Operator {
             pools,
             proxies,
             pool_context: Arc::new(pool_context),
-            proxy_context: Arc::new(proxy_context),
+            proxy_context,
             verdicts,
             queue: BTreeMap::new(),
             running: BTreeSet::new(),

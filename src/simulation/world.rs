@@ -112,7 +112,7 @@ impl World {
         world
     }
 
-    fn create(&mut self, kind: Kind, manifest: &Value) {
+    pub(super) fn create(&mut self, kind: Kind, manifest: &Value) {
         let object = Object::from_value(kind, manifest);
         self.kubernetes.create(Author::Owner, object).unwrap();
     }
@@ -135,6 +135,11 @@ impl World {
 
     pub(super) fn proxies(&self) -> impl Iterator<Item = &Arc<Proxy>> {
         self.kubernetes.all().filter_map(Object::as_proxy)
+    }
+
+    pub(super) fn proxy_with_uid(&self, uid: &str) -> Option<&Arc<Proxy>> {
+        self.proxies()
+            .find(|it| it.metadata.uid.as_deref() == Some(uid))
     }
 
     /// All members, including those that the pool no longer needs or is deleting.
@@ -259,7 +264,8 @@ pub(super) fn time_of_line(line: &str) -> Duration {
 
 /// The data of a Secret with a cloud-init. Its first line tells it from other cloud-inits.
 pub(super) fn cloud_init_data(first_line: &str) -> Value {
-    let text = format!("{first_line}\n{{{{proxy.usernameBase64}}}} {{{{proxy.passwordBase64}}}}");
+    let values = "{{proxy.usernameBase64}} {{proxy.passwordBase64}} {{proxy.allowedCIDRs}}";
+    let text = format!("{first_line}\n{values}\n");
     json!({"cloud-init": ByteString(text.into())})
 }
 

@@ -1,6 +1,7 @@
 //! Lets a test that simulates a whole fleet decide the results of probes, so that they need no sockets. This module is
 //! compiled only for tests.
 
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use crawl_api::conditions::REASON_PROBE_SUCCEEDED;
@@ -14,6 +15,10 @@ pub(crate) enum Reaction {
     Serves,
     RefusesLogin,
     IsDown,
+    /// It serves, but its address is not that of `expect.exitIP`.
+    HasOtherExit(IpAddr),
+    /// It serves, but the probe's URL is down.
+    CannotReachTarget,
 }
 
 /// A function that says how the simulated machine of a proxy reacts to a probe.
@@ -44,6 +49,11 @@ impl Imitation {
             }),
             Reaction::RefusesLogin => Err(ProbeFailure::ProxyAuth(None)),
             Reaction::IsDown => Err(ProbeFailure::ConnectionRefused),
+            Reaction::HasOtherExit(seen) => Err(ProbeFailure::WrongExitIp {
+                seen,
+                expected: "another".into(),
+            }),
+            Reaction::CannotReachTarget => Err(ProbeFailure::TargetUnreachable("refused".into())),
         })
     }
 }

@@ -14,7 +14,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{DeletionPolicy, Proxy};
 use kube::ResourceExt;
 
-use super::{Breach, Promise, is_active, is_deleted, report, require, view};
+use super::{Breach, Promise, addresses, is_active, is_deleted, report, require, view};
 use crate::simulation::kubernetes::{Author, Object, Write};
 use crate::simulation::world::World;
 
@@ -25,10 +25,6 @@ pub(in crate::simulation) fn check_write(world: &mut World, write: &Write) {
     if write.author == Author::Operator {
         world.judge.last_write = world.now();
     }
-    if write.author == Author::Owner && write.object().as_secret().is_some() {
-        // The creation of a Secret, at the start of the simulation, is no change.
-        world.judge.last_new_secret = before.map(|_| world.now());
-    }
     let result = match write.object() {
         Object::Proxy(_) => check_proxy(
             world,
@@ -36,7 +32,7 @@ pub(in crate::simulation) fn check_write(world: &mut World, write: &Write) {
             before.and_then(Object::as_proxy),
             after.and_then(Object::as_proxy),
         ),
-        Object::Pool(_) => check_pool(world, before, after.and_then(Object::as_pool)),
+        Object::Pool(_) => check_pool(world, write.author, before, after.and_then(Object::as_pool)),
         Object::Secret(_) | Object::ConfigMap(_) => Ok(()),
     };
     report(world, result);
@@ -46,6 +42,7 @@ pub(in crate::simulation) fn check_write(world: &mut World, write: &Write) {
 /// records that a change of the placements excuses an uneven spread of the members.
 fn check_pool(
     world: &mut World,
+    author: Author,
     before: Option<&Object>,
     after: Option<&Arc<ProxyPool>>,
 ) -> Result<(), Breach> {
@@ -53,10 +50,11 @@ fn check_pool(
         return Ok(());
     };
     if let Some(after) = after {
-        if before.as_pool().unwrap().spec.placements != after.spec.placements {
+        let before = before.as_pool().unwrap();
+        if before.spec.placements != after.spec.placements {
             world.judge.may_be_uneven = true;
         }
-        return Ok(());
+        return addresses::check_size_is_kept(world, author, before, after);
     }
     let left = world.members().find(|it| world.machine_of(it).is_some());
     require(
@@ -82,6 +80,7 @@ fn check_proxy(
     // This comes first, because it creates the record of a new Proxy, which all checks expect.
     if let Some(proxy) = after {
         record_state(world, proxy);
+        addresses::record_service(world, proxy);
     }
     let Some(before) = before else {
         return creations::check_new_proxy(world, after.unwrap());
@@ -93,10 +92,13 @@ fn check_proxy(
             removals::check_member_deletion(world, before)?;
         } else if marks_it_as_surplus {
             removals::check_shrinking(world, before)?;
+        } else if let Some(after) = after {
+            addresses::check_change(world, before, after)?;
         }
     }
     if after.is_none() {
         world.judge.last_member_change = now;
+        world.judge.of_mut(before).deleted.get_or_insert(now);
         check_end_of_proxy(world, before)?;
     }
     Ok(())
@@ -106,10 +108,19 @@ fn check_proxy(
 fn record_state(world: &mut World, proxy: &Proxy) {
     let now = world.now();
     let record = world.judge.of_mut(proxy);
+    record.port = proxy.pool().map(|_| proxy.spec.port);
+    if is_deleted(proxy) {
+        record.deleted.get_or_insert(now);
+    }
     if proxy.is_marked_for_drain() {
         record.drain_began.get_or_insert(now);
     } else {
         record.drain_began = None;
+    }
+    if proxy.spec.drain {
+        record.drained_by_owner_since.get_or_insert(now);
+    } else {
+        record.drained_by_owner_since = None;
     }
     if proxy.spec.paused {
         record.paused_since.get_or_insert(now);
@@ -122,7 +133,7 @@ fn record_state(world: &mut World, proxy: &Proxy) {
 }
 
 /// The members that counted towards `replicas` in the pool's view, without those that it has removed since.
-fn staying(world: &World) -> impl Iterator<Item = &Arc<Proxy>> {
+pub(super) fn staying(world: &World) -> impl Iterator<Item = &Arc<Proxy>> {
     let members = view(world).members.iter();
     members.filter(|it| !is_deleted(it) && !world.judge.of(it).is_removed_by_pool)
 }

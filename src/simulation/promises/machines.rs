@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::actions::check_leases;
 use super::{
-    Breach, LONGEST_LAG, NOTICE_TIME, Promise, is_deleted, paid_time, report, require, spec,
+    Breach, LONGEST_LAG, NOTICE_TIME, Promise, addresses, is_deleted, paid_time, report, require,
+    spec,
 };
 use crate::simulation::cloud::{BOOT_TIMEOUT, Machine};
 use crate::simulation::world::World;
@@ -136,10 +137,7 @@ fn check_deleted_machine(world: &World, machine: &Machine) -> Result<(), Breach>
         Promise::MachinesFollowTheirPolicy,
         || format!("the abandoned machine of {name} is deleted"),
     )?;
-    let Some(proxy) = world
-        .proxies()
-        .find(|it| it.metadata.uid.as_deref() == Some(machine.proxy_uid()))
-    else {
+    let Some(proxy) = world.proxy_with_uid(machine.proxy_uid()) else {
         return Ok(());
     };
     // A call to the cloud has no precondition, so a pause takes effect only once the operator has seen it.
@@ -156,11 +154,16 @@ fn check_deleted_machine(world: &World, machine: &Machine) -> Result<(), Breach>
             .judge
             .last_new_secret
             .is_some_and(|at| at + LONGEST_LAG >= machine.created);
+    // If the pool has deleted the Proxy, its reason was checked then.
+    if is_deleted(proxy) || is_asked {
+        return Ok(());
+    }
+    addresses::check_evidence(world, proxy)?;
     // A new machine is replaced if it has got the address of one that has failed.
     let is_new = now < machine.created + NOTICE_TIME;
-    let may_be_bad = is_new || !machine.serves(now);
-    let has_reason = is_deleted(proxy) || is_asked || may_be_bad;
-    require(has_reason, Promise::NothingIsReplacedUnasked, || {
+    let may_be_bad =
+        is_new || addresses::last_outage(world, machine).is_some() || !machine.serves(now);
+    require(may_be_bad, Promise::NothingIsReplacedUnasked, || {
         format!("the machine of {name} is healthy")
     })
 }

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`actions`] | judges each write to Kubernetes |
+//! | [`addresses`] | has the checks that a working address is given up only for a reason |
 //! | [`machines`] | judges each create and delete at the cloud |
 //! | [`progress`] | judges at regular intervals what the operator leaves undone |
 //! | [`paid_time`] | has the checks of `usePaidTime` |
@@ -16,6 +17,7 @@
 //! shrunk and no longer needs it. The operator is *hindered* while it is down or its watches lag.
 
 mod actions;
+mod addresses;
 mod machines;
 mod paid_time;
 mod progress;
@@ -66,6 +68,8 @@ pub(super) enum Promise {
     NoPlacementHoldsBackAnother,
     FirstDueGoesFirst,
     NothingIsReplacedUnasked,
+    ServedMachinesStay,
+    KeepsItsFirstAddresses,
     DrainedMembersGoFirst,
     KeepsTheSpread,
     UsesPaidTime,
@@ -100,6 +104,10 @@ struct View {
 #[derive(Default)]
 struct Record {
     created: Duration,
+    /// When its deletion began.
+    deleted: Option<Duration>,
+    /// Its port, which tells the pool's templates apart. A Proxy without a pool has none here.
+    port: Option<u16>,
     /// The tokens of the requests that the pool knew when it created the member.
     tokens: BTreeSet<String>,
     /// The lowest and the highest price that its placement has had, in cents.
@@ -107,6 +115,8 @@ struct Record {
     /// The pool has deleted it, or has marked it as surplus.
     is_removed_by_pool: bool,
     drain_began: Option<Duration>,
+    /// Since when it has had `spec.drain`, which only the owner sets.
+    drained_by_owner_since: Option<Duration>,
     paused_since: Option<Duration>,
     /// For how long the operator has run unhindered since a PUT removed the finalizer.
     time_since_put: Option<Duration>,
@@ -122,6 +132,8 @@ struct Record {
     last_replaceable: Option<Duration>,
     /// Since when the pool has to replace it.
     due_since: Option<Duration>,
+    /// Since when each of the present reasons for that has applied.
+    reasons: BTreeMap<records::Reason, Duration>,
 }
 
 /// What the checks remember of a whole run.
@@ -135,6 +147,12 @@ pub(super) struct Judge {
     pub requests: Vec<Value>,
     /// When the owner last ran `kubectl px resume`.
     pub last_resume: Duration,
+    /// When the owner last changed a Secret so that it asks for other machines.
+    pub last_new_secret: Option<Duration>,
+    /// The keys of the machines that the status of their Proxy has shown as healthy.
+    served: BTreeSet<String>,
+    /// The pool's `replicas` before the owner has removed that field.
+    last_replicas: usize,
     view: Option<View>,
     /// By the UID of the Proxy.
     records: BTreeMap<String, Record>,
@@ -146,8 +164,6 @@ pub(super) struct Judge {
     last_event: Duration,
     /// When the operator last wrote to Kubernetes.
     last_write: Duration,
-    /// When the owner last changed a Secret.
-    last_new_secret: Option<Duration>,
     /// When a member last came or went.
     last_member_change: Duration,
     clocks: progress::Clocks,

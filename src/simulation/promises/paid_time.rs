@@ -21,7 +21,7 @@ const LAST_MINUTES: Duration = Duration::from_mins(4);
 
 /// The machine of a surplus member, if the pool uses its paid time.
 fn paid_machine<'a>(world: &'a World, member: &Proxy) -> Option<&'a Machine> {
-    let is_used = world.live_pool()?.spec.use_paid_time;
+    let is_used = world.live_pool()?.uses_paid_time();
     if !is_used || !member.is_surplus() || is_deleted(member) {
         return None;
     }

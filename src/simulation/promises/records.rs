@@ -11,7 +11,7 @@ use std::time::Duration;
 use crawl_api::pool::{PoolPlacement, ProxyPool};
 use crawl_api::proxy::Proxy;
 
-use super::{is_active, is_deleted, paid_time, spec};
+use super::{NOTICE_TIME, is_active, is_deleted, paid_time, spec};
 use crate::simulation::history::{CLOUD_INIT, LOGIN};
 use crate::simulation::world::World;
 
@@ -46,7 +46,11 @@ fn update_due_times(world: &mut World, pool: &ProxyPool, member: &Proxy) {
         record.last_replaceable = Some(now);
         record.replaceable_since.get_or_insert(now);
     }
-    if due.is_due {
+    record.reasons.retain(|it, _| due.reasons.contains(it));
+    for reason in &due.reasons {
+        record.reasons.entry(*reason).or_insert(now);
+    }
+    if !due.reasons.is_empty() {
         record.due_since.get_or_insert(now);
         return;
     }
@@ -58,19 +62,32 @@ fn update_due_times(world: &mut World, pool: &ProxyPool, member: &Proxy) {
     }
 }
 
+/// Whether a member is replaceable, or the operator may still act on a reason that has just ended.
+pub(super) fn may_seem_replaceable(world: &World, member: &Proxy) -> bool {
+    let last = world.judge.of(member).last_replaceable;
+    last.is_some_and(|at| world.now() <= at + NOTICE_TIME)
+}
+
 /// Whether a member is up for replacement.
 struct Due {
     /// The pool may replace it.
     is_replaceable: bool,
-    /// The pool has to replace it.
-    is_due: bool,
+    /// Why the pool has to replace it.
+    reasons: Vec<Reason>,
+}
+
+/// Why a member is due.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reason {
+    Template,
+    Secret,
+    Request,
+    Age,
 }
 
 fn compute_due(world: &World, pool: &ProxyPool, member: &Proxy) -> Due {
     let mut requests = pool.spec.replace_requests.iter();
-    let is_asked = member.spec.port != pool.spec.template.spec.port
-        || has_old_secret(world, member)
-        || requests.any(|it| spec::is_selected(world, &it.token, member));
+    let is_requested = requests.any(|it| spec::is_selected(world, &it.token, member));
     let age = world.now().saturating_sub(world.judge.of(member).created);
     let max_age = pool
         .spec
@@ -83,9 +100,21 @@ fn compute_due(world: &World, pool: &ProxyPool, member: &Proxy) -> Due {
     let may_be_old = max_age.is_some_and(|max| early_age >= max * 9 / 10)
         || spec::rotation(member).is_some_and(|max| early_age >= max);
     let is_old = max_age.is_some_and(|max| age >= max) || spec::has_old_password(world, member);
+    let reasons: Vec<_> = [
+        (
+            Reason::Template,
+            member.spec.port != pool.spec.template.spec.port,
+        ),
+        (Reason::Secret, has_old_secret(world, member)),
+        (Reason::Request, is_requested),
+        (Reason::Age, is_old),
+    ]
+    .into_iter()
+    .filter_map(|(reason, applies)| applies.then_some(reason))
+    .collect();
     Due {
-        is_replaceable: is_asked || may_be_old,
-        is_due: is_asked || is_old,
+        is_replaceable: may_be_old || !reasons.is_empty(),
+        reasons,
     }
 }
 

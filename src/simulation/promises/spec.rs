@@ -27,6 +27,9 @@ const REFUSAL_MEMORY: Duration = Duration::from_mins(21);
 /// How long a pool may avoid a placement after a machine has failed to boot there, although others work.
 const FAILED_BOOT_MEMORY: Duration = Duration::from_mins(150);
 
+/// How long a preemption may count against its placement: an hour, and then as long as a refusal.
+const PREEMPTION_MEMORY: Duration = Duration::from_mins(81);
+
 /// Parses a price with at most two decimals, such as `0.05`.
 pub(super) fn cents(price: &str) -> u64 {
     let (whole, fraction) = price.split_once('.').unwrap_or((price, ""));
@@ -61,7 +64,7 @@ pub(super) fn open_placements(pool: &ProxyPool) -> impl Iterator<Item = &PoolPla
 }
 
 pub(super) fn replicas(pool: &ProxyPool) -> usize {
-    pool.spec.replicas.try_into().unwrap()
+    pool.replicas().try_into().unwrap()
 }
 
 pub(super) fn max_unavailable(pool: &ProxyPool) -> usize {
@@ -166,9 +169,22 @@ fn has_served_since(world: &World, time: Duration) -> bool {
     machines.any(|it| it.is_of_pool() && it.created > time && it.serves(world.now()))
 }
 
+/// Whether the placement has lately lost more than three spot machines.
+fn keeps_losing_spot_machines(world: &World, placement: &PoolPlacement) -> bool {
+    let losses = world
+        .cloud
+        .machines
+        .iter()
+        .filter(|it| it.place() == place_of(placement) && it.stop_cause.is_some())
+        .filter(|it| world.now() < it.serves_until + PREEMPTION_MEMORY);
+    placement.spot && losses.count() > 3
+}
+
 /// Whether the pool has a reason to avoid a placement.
 pub(super) fn may_avoid(world: &World, placement: &PoolPlacement) -> bool {
-    has_refused_lately(world, placement) || has_failed_boot(world, placement)
+    has_refused_lately(world, placement)
+        || has_failed_boot(world, placement)
+        || keeps_losing_spot_machines(world, placement)
 }
 
 pub(super) fn has_lacked_quota_lately(world: &World) -> bool {

@@ -14,8 +14,9 @@ use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 
 use super::staying;
+use crate::simulation::promises::records::Reason;
 use crate::simulation::promises::{
-    Breach, NOTICE_TIME, Promise, is_active, is_ready, paid_time, records, require, spec, view,
+    Breach, Promise, addresses, is_active, is_ready, paid_time, records, require, spec, view,
 };
 use crate::simulation::world::World;
 
@@ -30,16 +31,12 @@ pub(super) fn check_member_deletion(world: &mut World, member: &Arc<Proxy>) -> R
     require(!member.spec.paused, Promise::PausedMembersStay, || {
         format!("the pool has deleted {name}")
     })?;
-    // The operator may still act on a reason that has just ended.
-    let is_replaceable = world
-        .judge
-        .of(member)
-        .last_replaceable
-        .is_some_and(|at| world.now() <= at + NOTICE_TIME);
+    let is_replaceable = records::may_seem_replaceable(world, member);
     if member.is_surplus() {
         return check_surplus_deletion(world, member, is_replaceable);
     }
     if !is_replaceable {
+        addresses::check_evidence(world, member)?;
         // The pool gives up a member that does not work, and its successor may go elsewhere.
         world.judge.may_be_uneven = true;
     }
@@ -79,11 +76,7 @@ fn check_order(world: &World, deleted: &Proxy) -> Result<(), Breach> {
     let earliest = world.judge.of(deleted).replaceable_since.unwrap();
     let is_overtaken = |other: &&Arc<Proxy>| {
         // An operator that has restarted does not know who fell due first before its start.
-        let due = world
-            .judge
-            .of(other)
-            .due_since
-            .map(|it| it.max(world.process.started));
+        let due = known_due_time(world, other).map(|it| it.max(world.process.started));
         let still_serves = world
             .members()
             .any(|it| it.uid() == other.uid() && is_active(it) && is_ready(it));
@@ -99,6 +92,27 @@ fn check_order(world: &World, deleted: &Proxy) -> Result<(), Breach> {
             deleted.name_any()
         )
     })
+}
+
+/// Since when a member is due, as far as its pool can know. A reason that the owner has taken back
+/// no longer counts.
+fn known_due_time(world: &World, member: &Proxy) -> Option<Duration> {
+    let reasons = world.judge.of(member).reasons.iter();
+    let known_time = |(reason, since): (&Reason, &Duration)| match reason {
+        Reason::Template => estimate_after_lost_successor(world, member).unwrap_or(*since),
+        Reason::Secret | Reason::Request | Reason::Age => *since,
+    };
+    reasons.map(known_time).min()
+}
+
+/// If the first member with a later template has been deleted, the pool takes the creation of the
+/// oldest remaining one for the time of the edit, as `docs/fleet/pools.md` says.
+fn estimate_after_lost_successor(world: &World, member: &Proxy) -> Option<Duration> {
+    let records = world.judge.records.values();
+    let successors = records.filter(|it| it.port > Some(member.spec.port));
+    successors.clone().min_by_key(|it| it.created)?.deleted?;
+    let remaining = successors.filter(|it| it.deleted.is_none());
+    Some(remaining.map(|it| it.created).min().unwrap_or(world.now()))
 }
 
 /// Checks that the pool may mark this member as surplus.
@@ -135,6 +149,7 @@ pub(super) fn check_shrinking(world: &mut World, member: &Arc<Proxy>) -> Result<
             )
         },
     )?;
+    addresses::check_newest_go_first(world, seen, present)?;
     // Unlike in an update, a member counts here as soon as it is ready.
     let min_ready_seconds = 0;
     record_and_check_removal(world, member, min_ready_seconds)

@@ -15,7 +15,7 @@ use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 
 use super::delays::{TIME_TO_GIVE_UP, count_machines_ever, failing_since};
-use crate::simulation::cloud::{BOOT_TIMEOUT, BROKEN, Machine};
+use crate::simulation::cloud::{BOOT_TIMEOUT, BROKEN, Machine, is_spoilt};
 use crate::simulation::history::CLOUD_INIT;
 use crate::simulation::promises::{is_active, is_deleted, is_ready, paid_time, spec};
 use crate::simulation::world::World;
@@ -248,7 +248,8 @@ impl<'a> GapFinder<'a> {
     /// Why a member does not serve, if the pool can do nothing about it.
     fn excuse_for_not_serving(&self, member: &Proxy) -> Option<Excuse> {
         let world = self.world;
-        let is_excused = if member.spec.paused || member.spec.drain {
+        let has_spoilt_check = is_spoilt(&member.spec.health_check);
+        let is_excused = if member.spec.paused || member.spec.drain || has_spoilt_check {
             true
         } else if let Some(machine) = world.machine_of(member) {
             let is_cloud_init_broken = world.secret_text(CLOUD_INIT, "cloud-init").contains(BROKEN);
@@ -283,7 +284,8 @@ impl<'a> GapFinder<'a> {
             }
         }
         let fails = |it: &&&Arc<Proxy>| {
-            !is_deleted(it) && count_machines_ever(world, it) > 0 && !world.has_serving_machine(it)
+            let works = world.has_serving_machine(it) && !is_spoilt(&it.spec.health_check);
+            !is_deleted(it) && count_machines_ever(world, it) > 0 && !works
         };
         let has_company = self.members.iter().filter(fails).count() > 1;
         let is_resumed =
