@@ -67,11 +67,13 @@ async fn restore_pool(env: &Environment, recorded: &ProxyPool) -> ProxyPool {
         .unwrap()
 }
 
-/// Creates the recorded objects and their instances. Also returns the processes that serve the listed proxies.
-async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> (Fleet, Vec<Cloud>) {
+fn read_fleet(release: &str) -> Fleet {
     let file = repository().join(format!("tests/released/{release}/fleet.json"));
-    let recorded = std::fs::read(file).unwrap();
-    let mut fleet: Fleet = serde_json::from_slice(&recorded).unwrap();
+    serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap()
+}
+
+/// Creates the recorded objects and their instances. Also returns the processes that serve the listed proxies.
+async fn restore_fleet(env: &Environment, gce: &FakeGce, mut fleet: Fleet) -> (Fleet, Vec<Cloud>) {
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
     // Owners come first, because the objects that they own need their new UIDs.
     for pool in &mut fleet.pools {
@@ -239,7 +241,7 @@ fn start_operator(env: &mut Environment, gce: &FakeGce) -> Operator {
 fn is_up_to_date(pool: Option<&ProxyPool>) -> Option<()> {
     let pool = pool?;
     let status = pool.status.as_ref()?;
-    let wanted = pool.spec.replicas;
+    let wanted = pool.replicas();
     let is_complete = status.replicas == wanted
         && status.updated_replicas == wanted
         && status.ready_replicas == wanted;
@@ -277,19 +279,56 @@ fn has_failed_boot(proxy: &Proxy) -> bool {
 /// What an upgrade must not change.
 fn identity(proxy: &Proxy) -> Value {
     let status = proxy.status.as_ref().unwrap();
-    let hashes = [names::ANNOTATION_SPEC_HASH, names::ANNOTATION_TEMPLATE_HASH];
     json!({
         "uid": proxy.uid(),
         "providerID": status.provider_id,
         "endpoint": status.endpoint,
         "credentials": status.credentials_secret,
         "login": proxy.present_login_kind(),
-        "hashes": hashes.map(|key| proxy.annotations().get(key)),
         "boot": proxy.boot(),
         "acceptsLeases": proxy.accepts_leases().is_ok(),
-        "drifted": proxy.condition(c::DRIFTED),
+        "driftedSince": proxy.drifted_since(),
         "withheld": proxy.condition(c::WITHHELD),
     })
+}
+
+fn is_in_pool(proxy: &Proxy, pool: &str) -> bool {
+    proxy.pool().unwrap().name == pool
+}
+
+/// Waits until today's operator has taken over each Proxy, and has probed it.
+async fn wait_for_takeover(env: &Environment, operator: &Operator, proxies: &[Proxy]) {
+    let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
+    let namespace = env.namespace;
+    for proxy in proxies {
+        let name = proxy.name_any();
+        if proxy.is_managed() && proxy.drifted_since().is_none() {
+            // Today's operator keeps a copy of the password that each instance was started with.
+            let copy = format!("{name}-instance-auth");
+            wait_until(&secrets, &copy, "the copy", |copy| copy.map(drop)).await;
+        }
+        if !has_failed_boot(proxy) {
+            let probes = format!(
+                r#"proxy_operator_probes_total{{name="{name}",namespace="{namespace}",result="ProbeSucceeded"}}"#
+            );
+            operator.wait_for_increase(&probes, 1.0).await;
+        }
+    }
+}
+
+async fn assert_unchanged(env: &Environment, proxies: &[Proxy]) {
+    for proxy in proxies {
+        let now = env.proxies().get(&proxy.name_any()).await.unwrap();
+        assert_eq!(identity(&now), identity(proxy));
+    }
+}
+
+/// Asserts that the mock cloud has sold only the instances of these proxies, and this number of others.
+async fn assert_further_instances(env: &Environment, restored: &[Proxy], further: usize) {
+    let at_mock = env.cloud.client.created_instances(&Labels::new()).await;
+    let is_local = |proxy: &&Proxy| proxy.spec.provider.as_deref() == Some("local");
+    let expected = restored.iter().filter(is_local).count() + further;
+    assert_eq!(at_mock.unwrap().len(), expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -319,57 +358,154 @@ async fn upgrade_from(release: &str, namespace: &'static str) {
     let mut env = Environment::new(namespace).await;
     env.allow_secrets();
     let gce = FakeGce::start(&["--proxy-port", "3128"]).await;
-    let (fleet, _vendors) = restore_fleet(&env, &gce, release).await;
+    let (fleet, _vendors) = restore_fleet(&env, &gce, read_fleet(release)).await;
     let before = fleet.proxies;
     let operator = start_operator(&mut env, &gce);
 
-    let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
-    for proxy in before.iter().filter(|proxy| proxy.is_managed()) {
-        // Today's operator keeps a copy of the password that each instance was started with.
-        let copy = format!("{}-instance-auth", proxy.name_any());
-        wait_until(&secrets, &copy, "the copy", |copy| copy.map(drop)).await;
-    }
-    for proxy in before.iter().filter(|proxy| !has_failed_boot(proxy)) {
-        let name = proxy.name_any();
-        let probes = format!(
-            r#"proxy_operator_probes_total{{name="{name}",namespace="{namespace}",result="ProbeSucceeded"}}"#
-        );
-        operator.wait_for_increase(&probes, 1.0).await;
-    }
+    wait_for_takeover(&env, &operator, &before).await;
     for pool in &fleet.pools {
         wait_for_pool(&env, pool).await;
     }
     let after = env.proxies().list(&ListParams::default()).await.unwrap();
     let identities = |proxies: &[Proxy]| proxies.iter().map(identity).collect::<Vec<_>>();
     assert_eq!(identities(&after.items), identities(&before));
-    // The mock cloud has only the instances that the test has created.
-    let at_mock = env.cloud.client.created_instances(&Labels::new()).await;
-    let is_local = |proxy: &&Proxy| proxy.spec.provider.as_deref() == Some("local");
-    assert_eq!(
-        at_mock.unwrap().len(),
-        before.iter().filter(is_local).count()
-    );
+    assert_further_instances(&env, &before, 0).await;
 
     // A changed Secret replaces the members from before the upgrade too, even after the pool has changed their spec in place.
     let change = json!({"spec": {"template": {"spec": {"maxLeases": 7}}}});
     patch(&env.pools(), "shared", change).await;
-    let is_shared = |proxy: &Proxy| proxy.pool().unwrap().name == "shared";
+    let is_shared = |proxy: &Proxy| is_in_pool(proxy, "shared");
     let (shared, others): (Vec<_>, Vec<_>) = before.into_iter().partition(is_shared);
     for name in shared.iter().map(ResourceExt::name_any) {
         let is_changed = |proxy: Option<&Proxy>| (proxy?.spec.max_leases == 7).then_some(());
         wait_until(&env.proxies(), &name, "the change", is_changed).await;
     }
     let change = json!({"stringData": {"password": "second"}});
+    let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
     patch(&secrets, "login", change).await;
     for proxy in &shared {
         wait_until(&env.proxies(), &proxy.name_any(), "its deletion", deleted).await;
         assert_eq!(env.instances_of(proxy).await.len(), 1);
     }
-    for proxy in &others {
-        let now = env.proxies().get(&proxy.name_any()).await.unwrap();
-        assert_eq!(identity(&now), identity(proxy));
-    }
+    assert_unchanged(&env, &others).await;
     let at_gce = gce.instances().await;
     assert_eq!(at_gce.len(), 1);
     assert_eq!(at_gce[0].deleted, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_released_pool_moves_to_the_built_in_template_with_its_instance() {
+    let mut env = Environment::new("upgrade-to-built-in").await;
+    env.allow_secrets();
+    let gce = FakeGce::start(&["--proxy-port", "3128"]).await;
+    let mut fleet = read_fleet("0.8.0");
+    // The edit is there before the operator, as when one commit brings both.
+    let pool = fleet.pools.iter_mut().find(|it| it.name_any() == "gce");
+    pool.unwrap().spec.template.spec.cloud_init = None;
+    let (fleet, _vendors) = restore_fleet(&env, &gce, fleet).await;
+    let operator = start_operator(&mut env, &gce);
+
+    let member = fleet.proxies.iter().find(|it| is_in_pool(it, "gce"));
+    let has_moved = |proxy: Option<&Proxy>| {
+        let proxy = proxy?;
+        let is_observed = proxy.status.as_ref()?.observed_generation == proxy.metadata.generation;
+        (is_observed && proxy.spec.cloud_init.is_none()).then_some(())
+    };
+    let name = member.unwrap().name_any();
+    wait_until(&env.proxies(), &name, "no cloudInit", has_moved).await;
+    wait_for_takeover(&env, &operator, &fleet.proxies).await;
+    wait_until(&env.pools(), "gce", "its update", is_up_to_date).await;
+    assert_unchanged(&env, &fleet.proxies).await;
+    let at_gce = gce.instances().await;
+    assert_eq!(at_gce.len(), 1);
+    assert_eq!(at_gce[0].deleted, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn rolling_updates_of_every_release_continue_and_replace_only_outdated_members() {
+    for (release, namespace) in [
+        ("0.5.0", "upgrade-rolling-5"),
+        ("0.6.0", "upgrade-rolling-6"),
+        ("0.7.0", "upgrade-rolling-7"),
+        ("0.8.0", "upgrade-rolling-8"),
+    ] {
+        Box::pin(upgrade_during_updates(release, namespace)).await;
+    }
+}
+
+/// The pools that [`begin_updates`] puts into a rolling update.
+const ROLLING_POOLS: [&str; 2] = ["generated", "shared"];
+
+/// Turns a record into that of two rolling updates, which a limit holds up. The template of `generated` has been edited. In
+/// `shared`, one member is still from an earlier content of a Secret. Returns the names of the two outdated members.
+fn begin_updates(fleet: &mut Fleet) -> [String; 2] {
+    for pool in &mut fleet.pools {
+        let name = pool.name_any();
+        if ROLLING_POOLS.contains(&name.as_str()) {
+            pool.spec.limits = serde_json::from_value(json!({"replicas": 0})).unwrap();
+        }
+        if name == "generated" {
+            let auth = pool.spec.template.spec.auth.as_mut().unwrap();
+            auth.allowed_cidrs = vec!["192.0.2.0/24".into(), "127.0.0.0/8".into()];
+        }
+    }
+    let old = fleet.proxies.iter_mut().find(|it| is_in_pool(it, "shared"));
+    let old = old.unwrap();
+    let copy = format!("{}-instance-auth", old.name_any());
+    let copy = fleet.secrets.iter_mut().find(|it| it.name_any() == copy);
+    for annotations in copy
+        .map(ResourceExt::annotations_mut)
+        .into_iter()
+        .chain([old.annotations_mut()])
+    {
+        annotations.insert(
+            names::ANNOTATION_SPEC_HASH.into(),
+            "v1:0123456789abcdef".into(),
+        );
+    }
+    let message = "a Secret of cloudInit or auth has changed since the instance was created";
+    let drifted = c::ConditionUpdate::new(c::DRIFTED, true, c::REASON_SECRET_CHANGED, message);
+    let conditions = &mut old.status.as_mut().unwrap().conditions;
+    let since = conditions[0].last_transition_time.0;
+    c::set(conditions, drifted, Some(1), since);
+    ROLLING_POOLS.map(|pool| {
+        let first = fleet.proxies.iter().find(|it| is_in_pool(it, pool));
+        first.unwrap().name_any()
+    })
+}
+
+async fn upgrade_during_updates(release: &str, namespace: &'static str) {
+    let mut env = Environment::new(namespace).await;
+    env.allow_secrets();
+    let gce = FakeGce::start(&["--proxy-port", "3128"]).await;
+    let mut fleet = read_fleet(release);
+    let outdated = begin_updates(&mut fleet);
+    let (fleet, _vendors) = restore_fleet(&env, &gce, fleet).await;
+    let before = fleet.proxies;
+    let operator = start_operator(&mut env, &gce);
+
+    wait_for_takeover(&env, &operator, &before).await;
+    let has_one_outdated = |pool: Option<&ProxyPool>| {
+        let pool = pool?;
+        let status = pool.status.as_ref()?;
+        let is_complete = status.ready_replicas == pool.replicas();
+        (is_complete && status.updated_replicas == pool.replicas() - 1).then_some(())
+    };
+    for pool in ROLLING_POOLS {
+        wait_until(&env.pools(), pool, "an outdated member", has_one_outdated).await;
+    }
+    assert_unchanged(&env, &before).await;
+    assert_further_instances(&env, &before, 0).await;
+
+    for (pool, member) in ROLLING_POOLS.into_iter().zip(&outdated) {
+        patch(&env.pools(), pool, json!({"spec": {"limits": null}})).await;
+        wait_until(&env.proxies(), member, "its deletion", deleted).await;
+        wait_until(&env.pools(), pool, "its update", is_up_to_date).await;
+    }
+    assert_further_instances(&env, &before, outdated.len()).await;
+    let mut others = before;
+    others.retain(|it| !outdated.contains(&it.name_any()));
+    assert_unchanged(&env, &others).await;
 }
