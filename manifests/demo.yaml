@@ -3069,7 +3069,7 @@ spec:
               rule: "!has(self.external) || !has(self.template.spec.auth) || !(has(self.template.spec.auth.secretRef) || self.template.spec.auth.generate)"
             - fieldPath: .replicas
               message: "a pool with external.listFrom has one member for each line of the list and cannot be scaled: leave replicas out, and add or remove lines"
-              rule: "!has(self.external) || !has(self.replicas) || self.replicas == 1"
+              rule: "!has(self.external) || self.replicas == 1 || !has(self.replicas)"
             - fieldPath: .external
               message: "maxAgeSeconds, placements and limits are forbidden with external.listFrom: they are for members that the operator creates at a provider"
               reason: FieldValueForbidden

@@ -151,7 +151,7 @@ pub enum PlacementPolicy {
         .message("template.spec.auth is forbidden with external.listFrom, except for its allowedCIDRs: each line of the list has the credentials of a member")
         .reason(Reason::FieldValueForbidden)
         .field_path(".template.spec.auth"),
-    validation = Rule::new("!has(self.external) || !has(self.replicas) || self.replicas == 1")
+    validation = Rule::new("!has(self.external) || self.replicas == 1 || !has(self.replicas)")
         .message("a pool with external.listFrom has one member for each line of the list and cannot be scaled: leave replicas out, and add or remove lines")
         .field_path(".replicas"),
     validation = Rule::new("!has(self.external) || !(has(self.maxAgeSeconds) || has(self.placements) || has(self.limits))")
