@@ -4,10 +4,12 @@
 //! shows that a machine is kept by waiting for the status that says so, and then counting these.
 
 use crawl_api::conditions as c;
+use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
 use crawl_api::names;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Proxy, ProxySpec};
-use kube::api::ListParams;
+use kube::Api;
+use kube::api::{ListParams, PostParams};
 use mock_cloud::faults::Behaviour;
 use runtime_kit::{Clock, SystemClock};
 use serde_json::json;
@@ -125,6 +127,7 @@ async fn stopped_machines_are_replaced_when_their_pool_is_resumed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_drained_machine_is_kept_through_its_maintenance() {
     let env = Environment::on(cluster_with_lease_apiserver().await, "maintenance").await;
     let operator = env.operator();
@@ -159,11 +162,28 @@ async fn a_drained_machine_is_kept_through_its_maintenance() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_machine_that_stays_stopped_is_replaced() {
-    let env = Environment::new("stopped").await;
+#[ignore = "group: slow"]
+async fn a_single_stopped_machine_loses_its_leases_and_is_replaced_after_the_timeout() {
+    let env = Environment::on(cluster_with_lease_apiserver().await, "stopped").await;
     let _operator = env.operator();
-    let first = env.create_ready_proxy("p", impatient()).await;
+    let spec = ProxySpec::managed("local");
+    let first = env.create_ready_proxy("p", spec).await;
+    let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), env.namespace);
+    let lease = ProxyLease::new("l", ProxyLeaseSpec::default());
+    wait_for("a lease", async || {
+        leases.create(&PostParams::default(), &lease).await.ok()
+    })
+    .await;
     stop(&env, &first).await;
+    wait_for("the lease to be revoked", async || {
+        let status = serde_json::to_value(leases.get("l").await.unwrap().status).unwrap();
+        (status["phase"] == "Revoked").then_some(())
+    })
+    .await;
+    assert_eq!(count_calls(&env).await, 1);
+
+    let timeout = json!({"spec": {"unhealthyTimeoutSeconds": TIMEOUT_SECONDS}});
+    env.patch("p", timeout).await;
     let second = wait_until(&env.proxies(), "p", "another instance", replaced(&first)).await;
     let failures = second.status.unwrap().instance_failures;
     let reasons: Vec<_> = failures.iter().map(|failure| &failure.reason).collect();
