@@ -322,7 +322,10 @@ impl Allowances {
     /// Records that an instance has ended before it passed a probe. One from before `kubectl px resume` does not count.
     pub(crate) fn record_early_end(&self, proxy: &Proxy, clock: &dyn Clock) {
         let resumed_at = last_resume(proxy, self.pool_of(proxy).as_deref());
-        let lifetime = proxy.boot().map(|boot| boot.since.0..=clock.now());
+        // `boot.since` has whole seconds, and a resume lets instances be bought within the same one.
+        let lifetime = proxy
+            .boot()
+            .map(|boot| boot.since.0 + Duration::from_secs(1)..=clock.now());
         if lifetime
             .zip(resumed_at)
             .is_some_and(|(lifetime, at)| lifetime.contains(&at))

@@ -40,7 +40,6 @@ pub(super) fn apply(world: &mut World, event: Event) {
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "each event has one short arm")]
 fn carry_out(world: &mut World, event: Event) -> Option<String> {
     let now = world.now();
     Some(match event {

@@ -263,6 +263,18 @@ fn a_restart_or_a_resume_costs_one_round_in_a_placement_that_stops_its_machines(
 
 #[test]
 #[ignore = "group: slow"]
+fn a_resume_that_mends_nothing_costs_one_round() {
+    let events = [
+        (0, Event::SpoilBoots(None, BootFault::Stops)),
+        (5, Event::Resume),
+        (9, NOTHING),
+    ];
+    let outcome = run_without_breach(&History::of_plain_pool(4, &["a"], &events));
+    assert!(bought(&outcome, 5, 14).len() <= 4 + 1, "{}", outcome.story);
+}
+
+#[test]
+#[ignore = "group: slow"]
 fn a_restart_does_not_renew_creates_per_hour() {
     for after_writes in (0..30).step_by(2) {
         let kill = Event::Kill {

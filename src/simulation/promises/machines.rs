@@ -26,7 +26,7 @@ pub(in crate::simulation) fn check_new_machine(world: &mut World) {
 }
 
 fn check_purchase(world: &World, machine: &Machine) -> Result<(), Breach> {
-    check_rate_after_early_ends(world, machine.place())?;
+    check_rate_after_early_ends(world, machine)?;
     if machine.is_of_pool() {
         paid_time::check_purchase(world)?;
         check_creates_per_hour(world)?;
@@ -36,15 +36,17 @@ fn check_purchase(world: &World, machine: &Machine) -> Result<(), Breach> {
 }
 
 /// Checks that the operator slows down in a place whose machines end while they boot. An event or a restart may make
-/// it try afresh.
-fn check_rate_after_early_ends(world: &World, place: &str) -> Result<(), Breach> {
+/// it try afresh. Each template counts by itself, so that a bad one does not hold back its correction.
+fn check_rate_after_early_ends(world: &World, new: &Machine) -> Result<(), Breach> {
     let now = world.now();
+    let place = new.place();
     let since = (world.judge.last_event + LONGEST_LAG)
         .max(world.process.started)
         .max(now.saturating_sub(CREATE_COUNTS_FOR));
     let machines = world.cloud.machines.iter();
     let ended: Vec<_> = machines
         .filter(|it| it.place() == place && it.created >= since)
+        .filter(|it| it.request.port == new.request.port)
         .filter(|it| it.fails_to_boot() && it.serves_until <= now)
         .collect();
     let Some(second) = ended.get(1) else {
