@@ -84,10 +84,17 @@ impl Trials {
         let has_destination = placements.iter().enumerate().any(|(index, it)| {
             it.is_usable() && !has_failed(&record, index) && it.price() <= money
         });
+        // Without a failed machine, nothing shows a repair. So the pool buys again if it cannot pay for any other placement.
+        let cheapest_other = (0..placements.len())
+            .filter(|index| !placements[*index].placement.paused && !has_failed(&record, *index))
+            .map(|index| placements[index].price())
+            .min();
+        let has_to_retry = failed.is_empty() && cheapest_other.is_some_and(|price| price > money);
         // A placement gets a second chance if no other has a machine to try, because one bad machine proves little.
         for entry in &record.placements {
             let state = &mut placements[entry.index];
-            state.has_failed_boots = has_destination || entry.repeated || record.stopped;
+            let is_given_up = entry.repeated && !has_to_retry;
+            state.has_failed_boots = has_destination || is_given_up || record.stopped;
             state.exhausted |= state.has_failed_boots;
         }
         Some(Self {
@@ -229,8 +236,10 @@ fn money_for_trial(
 mod tests {
     use crawl_api::conditions::ConditionUpdate;
     use crawl_api::proxy::Boot;
+    use serde_json::json;
 
     use super::*;
+    use crate::brakes::exhaustion::ExhaustedPlacements;
     use crate::pool::tests::{at, cache, member, member_at, placed};
 
     /// A member whose machine was created at the second `created`.
@@ -256,6 +265,28 @@ mod tests {
         let conditions = &mut member.status.get_or_insert_default().conditions;
         c::set(conditions, healthy, None, at(3000));
         compute_record(&pool, &[Arc::new(member)], &failed[2..], at(3000)).stopped
+    }
+
+    #[test]
+    fn an_empty_pool_returns_to_a_failed_placement_only_if_it_can_pay_for_no_other() {
+        for (limit, returns) in [("1", true), ("2", false)] {
+            let mut pool = placed(1);
+            let placements = json!([{"pricePerHour": "1"}, {"zone": "b", "pricePerHour": "2"}]);
+            pool.spec.placements = serde_json::from_value(placements).unwrap();
+            pool.spec.limits = serde_json::from_value(json!({"pricePerHour": limit})).unwrap();
+            let mut failure = FailedPlacement::new(0, c::api_time(at(0)));
+            failure.repeated = true;
+            let record = FailedBoots {
+                placements: vec![failure],
+                settings_hash: hash_settings(&pool),
+                ..FailedBoots::default()
+            };
+            pool.status.get_or_insert_default().failed_boots = Some(record);
+            let exhausted = ExhaustedPlacements::default();
+            let (mut states, _) = exhausted.update(&pool, &[], at(0), Duration::ZERO);
+            Trials::update(&pool, &[], &mut states, at(0));
+            assert_eq!(states[0].is_usable(), returns, "limit {limit}");
+        }
     }
 
     #[test]
