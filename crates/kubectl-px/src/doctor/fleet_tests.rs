@@ -178,7 +178,7 @@ fn pools_with_missing_members_or_a_halted_rollout_are_listed() {
     let lacking = pool("eu", &[(c::READY, false, c::REASON_MEMBERS_NOT_READY)]);
     let stopped = pool("us", &[(c::PROGRESSING, false, c::REASON_ROLLOUT_HALTED)]);
     let mut empty = lacking.clone();
-    empty.spec.replicas = 0;
+    empty.spec.replicas = Some(0);
     let findings = check_pools(&[lacking, stopped, empty]);
     find(&findings, "MembersNotReady: crawlers/eu: details");
     find(&findings, "RolloutHalted: crawlers/us: details");
@@ -283,7 +283,7 @@ fn fallback_pools_have_to_exist_and_to_have_a_budget() {
         "eu",
         &[(c::FALLBACK_POOLS_FOUND, false, c::REASON_POOL_NOT_FOUND)],
     );
-    eu.spec.replicas = 0;
+    eu.spec.replicas = Some(0);
     eu.spec.fallback_pools = ["gone", "limited", "unlimited"].map(String::from).into();
     let mut limited = pool("limited", &[]);
     let mut foreign = pool("gone", &[]);
