@@ -336,14 +336,18 @@ fn setups_with_and_without_preset() -> Vec<Setup> {
     setups().into_iter().flat_map(both).collect()
 }
 
-/// benches/README.md states these times for a range of two minutes. A longer range shows the fall later by the difference.
+/// benches/README.md states these times for a range of two minutes. One of four minutes shows the fall two minutes later.
 #[test]
 fn twenty_replicas_become_two_in_the_documented_time() {
-    for setup in setups() {
-        let longer_range = setup.range.saturating_sub(2 * MINUTE);
+    let with_range = |minutes: u32, limits: [u32; 3]| {
+        let range = minutes * MINUTE;
+        let with_limits = move |setup| (Setup { range, ..setup }, limits);
+        setups().into_iter().map(with_limits)
+    };
+    for (setup, limits) in with_range(2, [19, 25, 25]).chain(with_range(4, [21, 27, 27])) {
         for fault in [Fault::None, Fault::Flaky, Fault::Missing(1)] {
             // The load falls from what 20 replicas serve to `load`. Shrinking to 2 replicas may take `minutes`.
-            for (load, minutes) in [(50.0, 19), (150.0, 25), (195.0, 25)] {
+            for (load, minutes) in [50.0, 150.0, 195.0].into_iter().zip(limits) {
                 let mut simulation = Simulation::new(setup, 20, 1950.0);
                 simulation.run(6 * MINUTE, 1950.0, fault);
                 let fell_at = simulation.now;
@@ -351,7 +355,7 @@ fn twenty_replicas_become_two_in_the_documented_time() {
                 let took = simulation.changed_at - fell_at;
                 let case = format!("{setup:?}, {fault:?}, {load}: {took} s");
                 assert_eq!(simulation.replicas, 2, "{case}");
-                assert!(took <= minutes * MINUTE + longer_range, "{case}");
+                assert!(took <= minutes * MINUTE, "{case}");
                 assert!(
                     fault != Fault::None || simulation.degraded_polls == 0,
                     "{case}"
