@@ -100,8 +100,7 @@ impl ControllerContext {
             if excess == 0 {
                 return Ok(true);
             }
-            let before = self.account(namespace);
-            if before.past_bindings > 0 {
+            if self.past_bindings.spare_memory(namespace) > 0 {
                 self.past_bindings.free(namespace, excess + HEADROOM);
                 continue;
             }
@@ -109,12 +108,10 @@ impl ControllerContext {
                 return deleted.map(|()| false);
             }
             let bytes = excess + HEADROOM;
-            let sites = self.allocator.forget_least_used(namespace, bytes);
-            let remembered = self.allocator.memory(namespace).remembered;
-            if sites.is_empty() && remembered >= before.allocator.remembered {
+            let Some(sites) = self.allocator.forget_least_used(namespace, bytes) else {
                 pauses.insert(namespace.to_owned(), now + SEARCH_PAUSE);
                 return deleted.map(|()| false);
-            }
+            };
             futures::stream::iter(sites)
                 .map(|key| async move { self.write_site(&key, None).await })
                 .buffer_unordered(CONCURRENCY)

@@ -82,8 +82,12 @@ impl State {
     }
 
     /// Frees about `bytes` of what a namespace has used least recently. Returns the sites that it
-    /// has forgotten, whose objects are outdated now.
-    pub(crate) fn forget_least_used(&mut self, namespace: &str, bytes: usize) -> Vec<SiteKey> {
+    /// has forgotten, whose objects are outdated now, or `None` if there was nothing to free.
+    pub(crate) fn forget_least_used(
+        &mut self,
+        namespace: &str,
+        bytes: usize,
+    ) -> Option<Vec<SiteKey>> {
         // The groups of selectors come first, because they can be built again.
         let mut freed = self.proxies.forget_selectors(namespace);
         let mut chosen = Vec::new();
@@ -104,6 +108,6 @@ impl State {
                 },
             }
         }
-        sites
+        (freed > 0).then_some(sites)
     }
 }

@@ -29,8 +29,9 @@ impl Allocator {
     }
 
     /// Frees about `bytes` of the sessions and learned sites that a namespace has used least
-    /// recently. The caller must delete or update the objects of the returned sites.
-    pub(crate) fn forget_least_used(&self, namespace: &str, bytes: usize) -> Vec<SiteKey> {
+    /// recently. The caller must delete or update the objects of the returned sites. Returns `None` if
+    /// there was nothing to free.
+    pub(crate) fn forget_least_used(&self, namespace: &str, bytes: usize) -> Option<Vec<SiteKey>> {
         self.0
             .update(|state| state.forget_least_used(namespace, bytes))
     }
