@@ -56,6 +56,7 @@ const SHUTDOWN_MARGIN: Duration = Duration::from_secs(5);
 pub async fn run(args: Args) -> anyhow::Result<()> {
     install_default_provider();
     memory::disable_huge_pages();
+    memory::return_free_memory_soon();
     let certificate = load_certificate_files(&args).await?;
     let address = SocketAddr::new(args.bind_address, args.secure_port);
     let listener = runtime_kit::listen::bind(address)

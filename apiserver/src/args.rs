@@ -78,7 +78,7 @@ pub struct Args {
 
     /// How many leases a namespace may have at a time, including those that wait for a proxy. A ResourceQuota for
     /// count/proxyleases.leases.crawl.example.com can set a lower limit. Above 1000, it also raises each namespace's
-    /// share of memory, which is 64 MiB, in proportion.
+    /// share of memory, which is 56 MiB, in proportion.
     #[arg(long, value_name = "NUMBER", default_value_t = LeaseLimits::default().per_namespace)]
     pub max_leases_per_namespace: usize,
 

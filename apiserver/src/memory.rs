@@ -10,6 +10,12 @@ use runtime_kit::clock::Clock;
 /// resumes from an older revision reads the store.
 const HISTORY_IN_MEMORY: Duration = Duration::from_secs(30);
 
+/// Lets the allocator return free memory to the system after 10 ms. With its default of a second, a burst of large requests
+/// keeps about 20 MiB more.
+pub(crate) fn return_free_memory_soon() {
+    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 10);
+}
+
 /// Turns off transparent huge pages for this process. Each has 2 MiB, and is resident while a byte of it is in use.
 pub(crate) fn disable_huge_pages() {
     #[cfg(target_os = "linux")]

@@ -98,7 +98,8 @@ impl Lists<'_> {
                 })
             };
             let name = format!("list of {all} as {form}");
-            highest = highest.max(self.measure_memory(&name, list, &mut rows).await?);
+            let peak = Box::pin(self.measure_memory(&name, list, &mut rows)).await?;
+            highest = highest.max(peak);
         }
         let name = format!("backup of {all}");
         highest = highest.max(

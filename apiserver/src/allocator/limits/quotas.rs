@@ -24,7 +24,7 @@ pub const QUOTA_RESOURCE: &str = "count/proxyleases.leases.crawl.example.com";
 pub const MAX_WAITING_SELECTORS: usize = 64;
 
 /// The bytes of the server's memory that a namespace may use with the default quota.
-const MEMORY_SHARE: usize = 64 << 20;
+const MEMORY_SHARE: usize = 56 << 20;
 
 /// The divisor for the part of each quota that extra leases leave to others: 8 leaves an eighth. An *extra* lease is
 /// one that a crawler holds beyond the number that it needs.

@@ -157,7 +157,7 @@ async fn a_full_namespace_loses_what_is_only_remembered_and_is_then_refused_only
             break answer;
         }
         number += 1;
-        assert!(number < 2300, "64 MiB hold fewer, since each counts twice");
+        assert!(number < 2000, "56 MiB hold fewer, since each counts twice");
         let ended = leases.counts("crawlers").all - 1;
         if server.has_site("s1.example") {
             has_lost_only_leases |= ended < 100;
@@ -174,7 +174,7 @@ async fn a_full_namespace_loses_what_is_only_remembered_and_is_then_refused_only
         .until("the sessions to be deleted", has_only_used_session)
         .await;
     let message = refusal["message"].as_str().unwrap();
-    assert!(message.contains("64 MiB: delete some"), "{message}");
+    assert!(message.contains("56 MiB: delete some"), "{message}");
 
     let next = lease("next", &json!({}));
     for query in ["", "?dryRun=All"] {
@@ -242,7 +242,7 @@ async fn a_ban_starts_its_cooldown_while_the_share_has_room() {
         assert_eq!(code, 201, "{answer}");
     }
     // With these, more than four fifths of the share are in use.
-    for number in 0..1750 {
+    for number in 0..1500 {
         assert_eq!(server.create_large_site(number).await.0, 201);
     }
     let cooldowns = &server.context.collections.cooldowns;
@@ -256,7 +256,7 @@ async fn a_ban_starts_its_cooldown_while_the_share_has_room() {
     let is_cached = async || Some(cooldowns.counts("crawlers")).filter(|now| now.all > before.all);
     let bytes = server.until("the cooldown", is_cached).await.memory - before.memory;
     assert!(
-        20_000 * 2 * bytes < 56 << 20,
+        20_000 * 2 * bytes < 52 << 20,
         "a cooldown has {bytes} bytes"
     );
 }

@@ -45,7 +45,8 @@ struct Revisit {
 
 #[derive(Debug, Default)]
 pub(super) struct Visitors {
-    all: HashMap<Arc<str>, Visitor>,
+    /// Boxed, because most hosts have one visitor, and the smallest table has four places.
+    all: HashMap<Arc<str>, Box<Visitor>>,
     leased: BTreeSet<Arc<str>>,
     /// The refused exits that have no lease.
     revisits: BTreeSet<Revisit>,
@@ -63,14 +64,14 @@ impl Visitors {
         if capacity == 0 {
             return 0;
         }
-        let table = capacity * size_of::<(Arc<str>, Visitor)>();
-        INDEX_BYTES + table + self.all.len() * VISITOR_BYTES
+        let table = capacity * size_of::<(Arc<str>, Box<Visitor>)>();
+        INDEX_BYTES + table + self.all.len() * (size_of::<Visitor>() + VISITOR_BYTES)
     }
 
     pub(super) fn get(&self, exit: &str) -> Option<&Visitor> {
         #[cfg(test)]
         self.inspected.set(self.inspected.get() + 1);
-        self.all.get(exit)
+        self.all.get(exit).map(Box::as_ref)
     }
 
     /// Takes a visitor out of all indexes. To change a visitor, remove it and insert it again.
@@ -82,10 +83,13 @@ impl Visitors {
             self.left
                 .remove(&(sortable_time(pause.began), Arc::clone(&exit)));
         }
-        Some((exit, visitor))
+        Some((exit, *visitor))
     }
 
-    pub(super) fn insert(&mut self, exit: Arc<str>, visitor: Visitor) {
+    pub(super) fn insert(&mut self, exit: Arc<str>, mut visitor: Visitor) {
+        if visitor.leases.is_empty() {
+            visitor.leases.shrink_to_fit();
+        }
         if !visitor.leases.is_empty() {
             self.leased.insert(Arc::clone(&exit));
         } else if let Some(pause) = visitor.exit.pause() {
@@ -93,7 +97,7 @@ impl Visitors {
             self.left
                 .insert((sortable_time(pause.began), Arc::clone(&exit)));
         }
-        self.all.insert(exit, visitor);
+        self.all.insert(exit, Box::new(visitor));
     }
 
     pub(super) fn retain(&mut self, is_kept: impl Fn(&Visitor) -> bool) {
