@@ -51,14 +51,14 @@ pub(super) fn validate(new: &ObjectMeta, old: Option<&ObjectMeta>) -> Vec<FieldE
     let old = old.map(Sizes::of).unwrap_or_default();
     let new = Sizes::of(new);
     let mut errors = Vec::new();
-    if new.metadata > MAX_METADATA_BYTES.max(old.metadata) {
-        errors.push(FieldError::too_long("metadata", MAX_METADATA_BYTES));
-    } else if new.labels > MAX_LABELS.max(old.labels) {
+    if new.labels > MAX_LABELS.max(old.labels) {
         let detail = format!(
             "must have at most {MAX_LABELS} labels, and has {}: remove some, or make them annotations",
             new.labels
         );
         errors.push(FieldError::forbidden("metadata.labels", &detail));
+    } else if new.metadata > MAX_METADATA_BYTES.max(old.metadata) {
+        errors.push(FieldError::too_long("metadata", MAX_METADATA_BYTES));
     }
     if new.managed_fields > MAX_MANAGED_FIELDS_BYTES.max(old.managed_fields) {
         let field = "metadata.managedFields";

@@ -99,6 +99,10 @@ async fn an_object_has_at_most_64_labels_unless_it_was_stored_with_more() {
         let (code, status) = server.post_in("crawlers", resource, &object).await;
         assert_eq!(code, 422, "{status}");
         assert_eq!(status["details"]["causes"][0]["field"], "metadata.labels");
+        // These also exceed the size of the metadata.
+        object["metadata"]["labels"] = labels(2000);
+        let (_, status) = server.post_in("crawlers", resource, &object).await;
+        assert_eq!(status["details"]["causes"][0]["field"], "metadata.labels");
         object["metadata"]["labels"] = labels(64);
         assert_eq!(server.post_in("crawlers", resource, &object).await.0, 201);
         let path = format!("{BASE}/crawlers/{resource}/a.example");
