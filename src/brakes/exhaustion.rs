@@ -28,7 +28,7 @@ pub(crate) const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
 
 /// A restart or a resume lets members buy whose creates were withheld. They get this time to show
 /// that, or the pool would delete them with the machines that they have just bought.
-const TIME_TO_TRY_AFRESH: Duration = Duration::from_secs(30);
+const TIME_TO_TRY_AFRESH: SignedDuration = SignedDuration::from_secs(30);
 
 /// A spot placement is exhausted if it has had more preemptions than this within
 /// [`PREEMPTION_WINDOW`].
@@ -51,15 +51,15 @@ struct PoolMemory {
     exhausted: HashMap<PoolPlacement, Exhaustion>,
     /// The tokens of the pool's `replaceRequests`, and the time of `kubectl px resume`, at its last reconciliation.
     tokens: BTreeSet<String>,
-    /// The monotonic time at which this memory has begun, or was last cleared.
-    since: Option<Duration>,
+    /// When this memory has begun, or was last cleared.
+    since: Option<Timestamp>,
 }
 
 impl PoolMemory {
     /// Forgets the refusals that have expired, or all of them after a resume or if `replaceRequests` has a new entry.
     /// An owner often replaces members to move them back to a placement that has room again. If
     /// the pool still avoided that placement, the owner would give up addresses for nothing.
-    fn forget_refusals(&mut self, pool: &ProxyPool, elapsed: Duration) {
+    fn forget_refusals(&mut self, pool: &ProxyPool, now: Timestamp, elapsed: Duration) {
         let tokens: BTreeSet<_> = pool
             .spec
             .replace_requests
@@ -69,12 +69,23 @@ impl PoolMemory {
             .collect();
         if self.since.is_none() || !tokens.is_subset(&self.tokens) {
             self.exhausted.clear();
-            self.since = Some(elapsed);
+            self.since = Some(now);
         }
         self.tokens = tokens;
         let placements = &pool.spec.placements;
         self.exhausted
             .retain(|placement, it| it.until > elapsed && placements.contains(placement));
+    }
+
+    /// Whether the member's create was withheld before this memory began, and may be sent at any moment.
+    fn may_try_afresh(&self, member: &Proxy, now: Timestamp) -> bool {
+        let Some((since, withheld)) = self.since.zip(member.condition(c::WITHHELD)) else {
+            return false;
+        };
+        withheld.reason == c::REASON_CREATES_FAILING
+            && withheld.last_transition_time.0 <= since
+            && now.duration_since(since) < TIME_TO_TRY_AFRESH
+            && !is_refused_by_provider(member, now)
     }
 
     /// Remembers that a placement with these members has a problem now, so that new members avoid
@@ -142,19 +153,13 @@ impl ExhaustedPlacements {
         let mut pools = self.0.lock();
         let memory = pools.entry(pool.uid().unwrap_or_default()).or_default();
         // This comes first, so that a problem which members still show is recorded again below.
-        memory.forget_refusals(pool, elapsed);
-        let tries_afresh = memory
-            .since
-            .is_some_and(|at| elapsed < at + TIME_TO_TRY_AFRESH);
-        let refusal = if tries_afresh {
-            is_refused_by_provider
-        } else {
-            is_refused
-        };
+        memory.forget_refusals(pool, now, elapsed);
         let mut states = Vec::new();
         let mut messages = Vec::new();
         for (placement, its_members) in placements.iter().zip(group_by_placement(pool, members)) {
-            let problem = describe_problem(placement, &its_members, refusal, now);
+            let mut witnesses = its_members.clone();
+            witnesses.retain(|member| !memory.may_try_afresh(member, now));
+            let problem = describe_problem(placement, &witnesses, now);
             if let Some(problem) = &problem {
                 let is_news = !memory.exhausted.contains_key(placement);
                 if is_news {
@@ -208,7 +213,6 @@ fn uses_quota(member: &Proxy) -> bool {
 fn describe_problem(
     placement: &PoolPlacement,
     members: &[&Proxy],
-    is_refused: fn(&Proxy, Timestamp) -> bool,
     now: Timestamp,
 ) -> Option<String> {
     // A paused member does not try again, so its refusal may be very old.

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::cloud::{BOOT_TIMEOUT, Machine};
 use super::history::{BootFault, CreateFault, Edit, Event, History, Pick, ZONES};
+use super::world::time_of_line;
 use super::{HistoryResult, run_without_breach, time_until_complete};
 
 const BLOCK_ALL_PROBES: Event = Event::SpoilBoots(None, BootFault::NeverServes);
@@ -271,6 +272,23 @@ fn a_resume_that_mends_nothing_costs_one_round() {
     ];
     let outcome = run_without_breach(&History::of_plain_pool(4, &["a"], &events));
     assert!(bought(&outcome, 5, 14).len() <= 4 + 1, "{}", outcome.story);
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_new_pool_does_not_keep_exchanging_members_whose_creates_are_withheld() {
+    let events = [
+        (0, Event::SpoilBoots(None, BootFault::Vanishes)),
+        (0, Event::AccountQuota(0)),
+        (0, Event::Edit(Edit::LimitCreates(8))),
+    ];
+    let mut history = History::of_plain_pool(6, &ZONES, &events);
+    history.steps[1].after = Duration::from_secs(10);
+    let story = run_without_breach(&history).story;
+    let creates = story.lines().filter(|it| it.contains("The pool creates"));
+    let early = creates.filter(|it| time_of_line(it) < Duration::from_mins(1));
+    // Each member may try each placement, and return to the first.
+    assert!(early.count() <= 6 * 4, "{story}");
 }
 
 #[test]
