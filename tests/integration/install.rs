@@ -78,6 +78,7 @@ async fn in_namespaces_of_its_own() {
     // The manifest is uninstalled, but the pool stays. The chart takes its place. The lease `restricted` of that step
     // must survive the outage. Purging comes last, because it removes everything.
     uninstalling_keeps_proxies(&cluster, &mut docs);
+    the_step_back_removes_only_the_finalizer_for_logins(&cluster, &mut docs);
     the_chart_can_restrict_the_servers_to_a_namespace(&cluster, &mut docs);
     the_doctor_shows_how_to_delete_a_namespace_in_an_outage(&cluster);
     purging_deletes_all_proxies_and_their_machines(&cluster, &mut docs);
@@ -419,6 +420,24 @@ fn uninstalling_keeps_proxies(cluster: &Cluster, docs: &mut Commands) {
     let patch = docs.take("kubectl patch proxy NAME ");
     run(cluster, &patch.replace("NAME ", &format!("{name} ")));
     assert_ne!(run(cluster, first), name);
+}
+
+fn the_step_back_removes_only_the_finalizer_for_logins(cluster: &Cluster, docs: &mut Commands) {
+    let proxy = "{apiVersion: crawl.example.com/v1alpha1, kind: Proxy,
+        metadata: {name: vm, finalizers: [example.com/other, crawl.example.com/logins]},
+        spec: {mode: External, endpoint: {host: vm.example, port: 3128}}}";
+    run(
+        cluster,
+        &format!("kubectl create -n crawlers -f - <<<'---\n{proxy}'"),
+    );
+    run(cluster, &docs.take("kubectl get proxies.crawl"));
+    let finalizers = "kubectl get proxy vm -n crawlers -o jsonpath='{.metadata.finalizers[*]}'";
+    assert_eq!(run(cluster, finalizers).trim(), "example.com/other");
+    run(
+        cluster,
+        r#"kubectl patch proxy vm -n crawlers --type=merge -p '{"metadata":{"finalizers":null}}'
+        kubectl delete proxy vm -n crawlers"#,
+    );
 }
 
 fn the_chart_can_restrict_the_servers_to_a_namespace(cluster: &Cluster, docs: &mut Commands) {

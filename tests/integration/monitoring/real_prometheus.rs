@@ -180,7 +180,8 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
 }
 
 async fn a_stopped_server_counts_as_one_replacement(cloud: &FakeHetzner, prometheus: &Prometheus) {
-    let replacements = format!("proxy_operator_replacements_total{{{POOL}, cause='UnhealthyTimedOut'}}");
+    let replacements =
+        format!("proxy_operator_replacements_total{{{POOL}, cause='UnhealthyTimedOut'}}");
     prometheus
         .wait_for_series(&format!("{replacements} == 0"))
         .await;
