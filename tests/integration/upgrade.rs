@@ -72,6 +72,17 @@ fn read_fleet(release: &str) -> Fleet {
     serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap()
 }
 
+/// A record without its list. A listed proxy has a fixed address, so only one test of a release may serve it.
+fn read_managed_fleet(release: &str) -> Fleet {
+    let mut fleet = read_fleet(release);
+    fleet.pools.retain(|it| it.name_any() != "listed");
+    fleet.proxies.retain(Proxy::is_managed);
+    fleet
+        .secrets
+        .retain(|it| !it.name_any().starts_with("list"));
+    fleet
+}
+
 /// Creates the recorded objects and their instances. Also returns the processes that serve the listed proxies.
 async fn restore_fleet(env: &Environment, gce: &FakeGce, mut fleet: Fleet) -> (Fleet, Vec<Cloud>) {
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
@@ -399,7 +410,7 @@ async fn a_released_pool_moves_to_the_built_in_template_with_its_instance() {
     let mut env = Environment::new("upgrade-to-built-in").await;
     env.allow_secrets();
     let gce = FakeGce::start(&["--proxy-port", "3128"]).await;
-    let mut fleet = read_fleet("0.8.0");
+    let mut fleet = read_managed_fleet("0.8.0");
     // The edit is there before the operator, as when one commit brings both.
     let pool = fleet.pools.iter_mut().find(|it| it.name_any() == "gce");
     pool.unwrap().spec.template.spec.cloud_init = None;
@@ -480,7 +491,7 @@ async fn upgrade_during_updates(release: &str, namespace: &'static str) {
     let mut env = Environment::new(namespace).await;
     env.allow_secrets();
     let gce = FakeGce::start(&["--proxy-port", "3128"]).await;
-    let mut fleet = read_fleet(release);
+    let mut fleet = read_managed_fleet(release);
     let outdated = begin_updates(&mut fleet);
     let (fleet, _vendors) = restore_fleet(&env, &gce, fleet).await;
     let before = fleet.proxies;
