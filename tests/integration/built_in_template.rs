@@ -266,6 +266,10 @@ async fn a_machine_keeps_its_login_when_its_successor_would_get_another() {
     let password = env.wait_until_ready("password").await;
     assert_eq!(status(&bare).login, None);
     drop(operator);
+    // Release 0.8.0 stored this hash for a Proxy that names only its provider.
+    let released = json!({names::ANNOTATION_SPEC_HASH: "v1:6e44958b18f0f155"});
+    env.patch("bare", json!({"metadata": {"annotations": released}}))
+        .await;
 
     use_providers(&mut env, &[with_default_image]);
     let operator = env.operator();

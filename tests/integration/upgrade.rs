@@ -380,6 +380,10 @@ async fn upgrade_from(release: &str, namespace: &'static str) {
     let after = env.proxies().list(&ListParams::default()).await.unwrap();
     let identities = |proxies: &[Proxy]| proxies.iter().map(identity).collect::<Vec<_>>();
     assert_eq!(identities(&after.items), identities(&before));
+    for (now, recorded) in after.items.iter().zip(&before) {
+        let key = names::ANNOTATION_TEMPLATE_HASH;
+        assert_eq!(now.annotations().get(key), recorded.annotations().get(key));
+    }
     assert_further_instances(&env, &before, 0).await;
 
     // A changed Secret replaces the members from before the upgrade too, even after the pool has changed their spec in place.
