@@ -112,8 +112,8 @@ impl Builder<'_> {
             format!("the instance {event}, and not by the operator")
         } else {
             format!(
-                "the instance {event}, and not by the operator; it is replaced unless it is started within \
-                 unhealthyTimeoutSeconds ({} s), or the condition Withheld says otherwise",
+                "the instance {event}, and not by the operator; if many proxies are down together, they are \
+                 kept; otherwise it is replaced unless it is started within unhealthyTimeoutSeconds ({} s)",
                 proxy.spec.unhealthy_timeout_seconds
             )
         };
