@@ -180,18 +180,17 @@ impl Allowances {
                     allowance::check_cloud_init(failures, generation, resumed_at)?;
                 }
                 let now = clock.now();
-                match resumed_at.filter(|at| self.ends_pause(proxy, *at, now)) {
-                    Some(at) => allowance::check_resumed_remediation(proxy, failures, at, now)?,
-                    None => {
-                        let check = |fleet: &Fleet, state: &AllowanceState| {
-                            let in_flight = state.reserved_replacements();
-                            allowance::check_remediation(fleet, &uid, &in_flight, failures, now)
-                        };
-                        self.check_fleet(state, &key, pool, allowance, elapsed, check)
-                            .inspect_err(|withheld| state.record_pause(proxy, withheld, elapsed))?;
-                        let until = state.recovering.get(&uid).copied().unwrap_or_default();
-                        allowance::check_time_to_follow(until.saturating_sub(elapsed))?;
-                    },
+                if let Some(at) = resumed_at.filter(|at| self.ends_pause(proxy, *at, now)) {
+                    allowance::check_resumed_remediation(proxy, failures, at, now)?;
+                } else {
+                    let check = |fleet: &Fleet, state: &AllowanceState| {
+                        let in_flight = state.reserved_replacements();
+                        allowance::check_remediation(fleet, &uid, &in_flight, failures, now)
+                    };
+                    self.check_fleet(state, &key, pool, allowance, elapsed, check)
+                        .inspect_err(|withheld| state.record_pause(proxy, withheld, elapsed))?;
+                    let until = state.recovering.get(&uid).copied().unwrap_or_default();
+                    allowance::check_time_to_follow(until.saturating_sub(elapsed))?;
                 }
                 state.replacing.insert(uid, elapsed);
             },

@@ -332,13 +332,12 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
             json!({"template": {"metadata": {"labels": {"changed": world.now().as_secs().to_string()}}}})
         },
         Edit::TogglePlacement(place) => {
-            match index_of(place) {
-                Some(index) => drop(placements.remove(index)),
-                None => {
-                    let mut added = placement(place, ADDED_PLACEMENT_CENTS);
-                    added["spot"] = placements[0].spot.into();
-                    placements.push(serde_json::from_value(added).unwrap());
-                },
+            if let Some(index) = index_of(place) {
+                placements.remove(index);
+            } else {
+                let mut added = placement(place, ADDED_PLACEMENT_CENTS);
+                added["spot"] = placements[0].spot.into();
+                placements.push(serde_json::from_value(added).unwrap());
             }
             // The pool keeps its last placement.
             if placements.is_empty() {

@@ -38,7 +38,7 @@ pub(super) async fn read_secrets(
     reader: &mut SecretReader<'_>,
     now: Timestamp,
 ) -> Result<Secrets, ProvisioningFailure> {
-    let provider = ctx.provider_of(proxy).map(|it| it as &dyn Provider);
+    let provider = ctx.provider_of(proxy).map(|it| -> &dyn Provider { it });
     let template = built_in::choose(proxy, provider);
     let proxy = match template {
         Some(_) => built_in::with_default_login(proxy),

@@ -255,7 +255,7 @@ fn members(pool: &ProxyPool, zones: BTreeMap<String, usize>) -> Members {
     };
     Members {
         ready: status.map_or(0, |status| status.ready_replicas),
-        desired: status.map_or(pool.replicas(), |status| status.desired_replicas),
+        desired: status.map_or_else(|| pool.replicas(), |status| status.desired_replicas),
         listed: pool.list_secret().is_some(),
         machine_cost: MachineCost::of(pool),
         zones,

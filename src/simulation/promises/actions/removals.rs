@@ -112,7 +112,12 @@ fn estimate_after_lost_successor(world: &World, member: &Proxy) -> Option<Durati
     let successors = records.filter(|it| it.port > Some(member.spec.port));
     successors.clone().min_by_key(|it| it.created)?.deleted?;
     let remaining = successors.filter(|it| it.deleted.is_none());
-    Some(remaining.map(|it| it.created).min().unwrap_or(world.now()))
+    Some(
+        remaining
+            .map(|it| it.created)
+            .min()
+            .unwrap_or_else(|| world.now()),
+    )
 }
 
 /// Checks that the pool may mark this member as surplus.

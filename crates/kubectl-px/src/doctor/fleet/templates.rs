@@ -107,7 +107,7 @@ mod tests {
     }
 
     fn command(finding: &Finding) -> Option<&str> {
-        finding.remedy.as_ref().unwrap().command.as_deref()
+        finding.remedy.as_ref()?.command.as_deref()
     }
 
     #[test]
