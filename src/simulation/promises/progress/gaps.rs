@@ -20,6 +20,9 @@ use crate::simulation::history::CLOUD_INIT;
 use crate::simulation::promises::{is_active, is_deleted, is_ready, paid_time, spec};
 use crate::simulation::world::World;
 
+/// The time from the order of a machine until the operator sees it run, which is when its boot begins to time out.
+const TIME_TO_START: Duration = Duration::from_mins(1);
+
 /// Why the pool cannot close a gap until somebody acts. It is a list of words, such as the names of
 /// paused members, and the pool's status must have at least one of them.
 pub(super) type Excuse = Vec<String>;
@@ -183,7 +186,7 @@ impl<'a> GapFinder<'a> {
             let machines = world.cloud.machines.iter();
             machines
                 .filter(|it| it.place() == spec::place_of(placement))
-                .filter(|it| it.created + BOOT_TIMEOUT >= world.judge.last_resume)
+                .filter(|it| it.created + TIME_TO_START + BOOT_TIMEOUT >= world.judge.last_resume)
                 .filter(|it| it.fails_to_boot() && it.serves_until == Duration::MAX)
                 .count()
         };
