@@ -80,16 +80,19 @@ impl Trials {
         if failed.is_empty() && record.placements.is_empty() {
             return None;
         }
-        let money = money_for_trial(pool, members, &failed);
+        // If one member with a failed boot frees too little, the pool deletes the next.
+        let money = money_beside(pool, members, |it| failed_since(it).is_none());
         let has_destination = placements.iter().enumerate().any(|(index, it)| {
             it.is_usable() && !has_failed(&record, index) && it.price() <= money
         });
         // Without a failed machine, nothing shows a repair. So the pool buys again if it cannot pay for any other placement.
+        // A member that only waits for a machine could move, so it takes none of that money.
+        let unspent = money_beside(pool, members, Proxy::has_instance);
         let cheapest_other = (0..placements.len())
             .filter(|index| !placements[*index].placement.paused && !has_failed(&record, *index))
             .map(|index| placements[index].price())
             .min();
-        let has_to_retry = failed.is_empty() && cheapest_other.is_some_and(|price| price > money);
+        let has_to_retry = failed.is_empty() && cheapest_other.is_some_and(|price| price > unspent);
         // A placement gets a second chance if no other has a machine to try, because one bad machine proves little.
         for entry in &record.placements {
             let state = &mut placements[entry.index];
@@ -216,20 +219,18 @@ fn is_forgiven(
     working.any(|it| may_return || placement::indices_of(pool, it).contains(&entry.index))
 }
 
-/// What the limits allow a new member to cost once the members with failed boots are gone. If one of them frees too
-/// little, the pool deletes the next.
-fn money_for_trial(
+/// What the limits allow a new member to cost beside the members that stay.
+fn money_beside(
     pool: &ProxyPool,
     members: &[Arc<Proxy>],
-    failed: &[(&Proxy, Timestamp)],
+    stays: impl Fn(&Proxy) -> bool,
 ) -> prices::Price {
     let price = |member: &Proxy| prices::price_of(pool, member).unwrap_or_default();
     let Some(limit) = pool.spec.limits.as_ref().and_then(prices::price_limit) else {
         return prices::Price::MAX;
     };
-    let spent = prices::sum(members.iter().map(|it| price(it)));
-    let freed = prices::sum(failed.iter().map(|(member, _)| price(member)));
-    limit.saturating_sub(spent.saturating_sub(freed))
+    let staying = members.iter().filter(|it| stays(it));
+    limit.saturating_sub(prices::sum(staying.map(|it| price(it))))
 }
 
 #[cfg(test)]

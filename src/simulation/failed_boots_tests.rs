@@ -197,6 +197,21 @@ fn members_with_failed_boots_free_the_money_for_a_dearer_placement() {
 
 #[test]
 #[ignore = "group: slow"]
+fn a_member_that_waits_for_stock_is_no_reason_to_buy_failing_machines_again() {
+    let events = [
+        (0, Event::SpoilBoots(Some("a"), BootFault::NeverServes)),
+        (0, Event::SellOut("b")),
+        (180, NOTHING),
+    ];
+    let mut history = History::of_plain_pool(1, &["a", "b"], &events);
+    history.setup.pool["placements"][1]["pricePerHour"] = "0.03".into();
+    history.setup.pool["limits"] = json!({"pricePerHour": "0.05"});
+    let outcome = run_without_breach(&history);
+    assert_eq!(places(&outcome, 0, 180), ["a", "a"], "{}", outcome.story);
+}
+
+#[test]
+#[ignore = "group: slow"]
 fn machines_that_have_worked_and_fail_together_stay_until_the_owner_resumes() {
     let events = [
         // A resume says nothing about later failures.
