@@ -57,6 +57,12 @@ fn excuse_with(word: &str) -> Excuse {
     vec![word.to_owned()]
 }
 
+/// Joins the excuses that apply. The status may name any of them.
+fn any_of(excuses: impl IntoIterator<Item = Option<Excuse>>) -> Option<Excuse> {
+    let applying = excuses.into_iter().flatten();
+    applying.reduce(|all, next| [all, next].concat())
+}
+
 /// Finds the gaps of a pool that is not being deleted.
 pub(super) struct GapFinder<'a> {
     world: &'a World,
@@ -215,17 +221,15 @@ impl<'a> GapFinder<'a> {
 
     /// Why the pool cannot create a member.
     fn excuse_for_missing_member(&self) -> Option<Excuse> {
-        if let Some(excuse) = self.excuse_for_pause() {
-            return Some(excuse);
-        }
         let allowed = self.allowed_placements(None);
         let is_limited =
             self.pool.spec.limits.is_some() && !allowed.iter().any(|it| self.has_room(it));
         // The status may name the limit, or a member that uses it up without serving.
-        is_limited.then(|| [excuse_with("limits."), self.unready_names()].concat())
+        let limited = is_limited.then(|| [excuse_with("limits."), self.unready_names()].concat());
+        any_of([self.excuse_for_pause(), limited])
     }
 
-    /// Why the pool cannot replace its members. If there are several reasons, the status may name any of them.
+    /// Why the pool cannot replace its members.
     fn excuse_for_stalled_update(&self) -> Option<Excuse> {
         let mut unready = self
             .active()
@@ -238,14 +242,7 @@ impl<'a> GapFinder<'a> {
             || due.any(|it| self.allowed_placements(Some(it)).is_empty());
         // A failing member counts against the limits, so the status may name a limit instead of that member.
         let limited = (is_limited || failing.is_some()).then(|| excuse_with("limits."));
-        let excuses: Vec<Excuse> = [self.excuse_for_pause(), failing, limited]
-            .into_iter()
-            .flatten()
-            .collect();
-        if excuses.is_empty() {
-            return None;
-        }
-        Some(excuses.concat())
+        any_of([self.excuse_for_pause(), failing, limited])
     }
 
     /// Why a member does not serve, if the pool can do nothing about it.
