@@ -263,6 +263,9 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
             .filter(|it| it.is_expendable() || it.readiness == Readiness::NeverProvisioned)
             .count(),
     };
+    // Earlier passes may have taken back members for some of them.
+    let substitutes =
+        substitutes.saturating_sub(present.saturating_sub(rollout.desired + rollout.surge));
     let mut reused = Vec::new();
     for surplus in rank_for_reuse(state) {
         // This candidate is reused if fewer than `wanted` members have been chosen before it.

@@ -237,6 +237,13 @@ fn a_resume_just_before_a_restart_still_replaces_machines_that_never_served() {
     assert_promises_are_kept(&(95_278..=95_278));
 }
 
+/// In this history, one member loses its machine while the pool keeps four that are paid for.
+#[test]
+#[ignore = "group: slow"]
+fn a_pool_takes_back_only_one_surplus_member_for_one_that_fails() {
+    assert_promises_are_kept(&(141_111..=141_111));
+}
+
 /// Whether a machine was deleted before one that is older.
 fn has_overtaken(outcome: &HistoryResult, newer: usize) -> bool {
     let (older, rest) = outcome.machines.split_at(newer);
