@@ -345,7 +345,7 @@ async fn a_field_that_is_too_large_is_not_checked_further() {
     let review = json!({"spec": selector["spec"]});
     for (resource, body, field) in [
         ("proxyleases", selector, "spec.selector"),
-        ("proxyleases", labels, "metadata"),
+        ("proxyleases", labels, "metadata.labels"),
         ("proxyleases", schemes, "spec.schemes"),
         ("leasereviews", review, "spec.selector"),
     ] {
