@@ -109,12 +109,7 @@ async fn play(world: &Mutex<World>, history: &History) {
         events::apply(&mut world.lock(), step.event);
     }
     world.lock().judge.is_history_over = true;
-    let has_boot_fault = world
-        .lock()
-        .cloud
-        .zones
-        .values()
-        .any(|it| it.boot_fault.is_some());
+    let has_boot_fault = may_ruin_new_machines(&world.lock());
     let patience = if has_boot_fault {
         OWNERS_PATIENCE
     } else {
@@ -145,10 +140,14 @@ async fn watch(world: &Mutex<World>, longest: Duration) -> Verdict {
     }
 }
 
+/// Whether a zone or a health check keeps new machines from passing a probe.
+fn may_ruin_new_machines(world: &World) -> bool {
+    let mut checks = world.members().map(|it| &it.spec.health_check);
+    world.cloud.zones.values().any(|it| it.boot_fault.is_some()) || checks.any(cloud::is_spoilt)
+}
+
 fn has_failing_member(world: &World) -> bool {
-    world
-        .members()
-        .any(|it| !world.has_serving_machine(it) || cloud::is_spoilt(&it.spec.health_check))
+    world.members().any(|it| !world.has_serving_machine(it))
 }
 
 /// Leaves out every event that is not needed to break this promise.
