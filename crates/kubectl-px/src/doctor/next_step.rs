@@ -231,7 +231,8 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     }
     let at = after(healthy, proxy.spec.unhealthy_timeout_seconds);
     next(
-        "the operator replaces the instance if the proxy is still unhealthy",
+        "the operator replaces the instance if the proxy stays unhealthy, unless many fail together. It decides that, at \
+         the earliest",
         at,
     )
 }
