@@ -253,8 +253,13 @@ async fn turning_on_a_login_for_each_lease_is_a_rolling_update_that_needs_a_fitt
 
     let per_lease = json!({"spec": {"template": {"spec": {"auth": {"perLease": true}}}}});
     patch(&env.pools(), "eu", per_lease).await;
-    env.wait_for_event(c::REASON_CLOUD_INIT_INVALID, "squid-per-lease.yaml")
-        .await;
+    let halt = wait_until(&env.pools(), "eu", "the halt", |pool| {
+        let progressing = c::find(&pool?.status.as_ref()?.conditions, c::PROGRESSING)?;
+        (progressing.reason == c::REASON_ROLLOUT_HALTED).then(|| progressing.message.clone())
+    })
+    .await;
+    assert!(halt.contains(c::REASON_CLOUD_INIT_INVALID), "{halt}");
+    assert!(halt.contains("squid-per-lease.yaml"), "{halt}");
     let instances = env.cloud.client.created_instances(&Labels::new()).await;
     assert_eq!(instances.unwrap().len(), REPLICAS);
 

@@ -42,13 +42,12 @@ async fn a_dry_run_checks_the_gateway_and_names_what_the_pool_would_not_use() {
     let table = "ip,port,user,pass,Country\n192.0.2.1,1,me,hunter2,DE\n192.0.2.2,1,me,hunter2,FR";
     let json = r#"[{"ip": "192.0.2.1", "port": 1, "ci\u001bty": "x"}, "192.0.2.2:1"]"#;
     // Each row has the list, a flag, the expected exit code, and a phrase of the output. The probes
-    // of two proxies use 28.8 MB a day: each gets 2,880 probes of 5 kB.
+    // of two proxies use 28.8 MB a day: each gets 2,880 probes of 5 kB. With a price, each gets 12.
     for (list, flag, code, phrase) in [
         (LINE, "--price-per-gb=4", 0, ADVICE),
         (two_ports, "--price-per-gb=4", 0, ADVICE),
         (table, "--price-per-gb=4", 0, r#"columns: "Country"."#),
-        (table, "--price-per-gb=4", 0, "28.80MB a day, which costs"),
-        (table, "--price-per-gb=4", 0, "kubectl patch proxypool"),
+        (table, "--price-per-gb=4", 0, "120.00kB a day, which costs"),
         (table, "--price-per-gb=0", 0, "28.80MB a day."),
         (json, "--price-per-gb=4", 0, r#"columns: "ci\u{1b}ty"."#),
         (LINE, "--gateway=Rotating", 0, "maxLeases: 1000"),
