@@ -65,7 +65,8 @@ def measure(web: Web, name: str, size: int, *, is_new: bool) -> tuple[float, flo
         time.sleep(IDLE_SECONDS)
         daily = (meter.bytes - before) * DAY_SECONDS / IDLE_SECONDS
         print(f"{name}: {one_probe} bytes for a probe, and {meter.bytes - before} in {IDLE_SECONDS} idle seconds")
-        # A pool with a price probes its healthy proxies only every few hours. The measurement misses that, so it is added here.
+        # A pool with a price probes its healthy proxies only every few hours. The measurement misses that,
+        # so it is added here.
         of_member = "jsonpath={.items[0].spec.healthCheck.healthyIntervalSeconds}"
         healthy_interval = kubectl("get", "proxies", f"--selector=crawl.example.com/pool={name}", "-o", of_member)
         if healthy_interval:
