@@ -243,6 +243,13 @@ fn a_pool_takes_back_only_one_surplus_member_for_one_that_fails() {
     assert_promises_are_kept(&(141_111..=141_111));
 }
 
+/// In this history, a machine was stopped for five minutes, and the request for its successor gets no response.
+#[test]
+#[ignore = "group: slow"]
+fn one_error_after_an_outage_does_not_exhaust_a_placement() {
+    assert_promises_are_kept(&(143_527..=143_527));
+}
+
 /// Whether a machine was deleted before one that is older.
 fn has_overtaken(outcome: &HistoryResult, newer: usize) -> bool {
     let (older, rest) = outcome.machines.split_at(newer);

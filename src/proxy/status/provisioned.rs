@@ -41,6 +41,9 @@ impl Builder<'_> {
                 self.set_requested(c::REASON_PENDING, "the instance is about to be requested");
             },
             Action::Create | Action::StoreId | Action::AwaitRunning => {
+                if self.status.termination.is_some() {
+                    self.restart_wait();
+                }
                 let message = "the instance does not run yet, or has no address";
                 self.set_requested(c::REASON_PROVISIONING, message);
             },
@@ -82,6 +85,15 @@ impl Builder<'_> {
             },
             Action::Wait => self.set_waiting(),
             Action::StoreHash | Action::RemoveFinalizer => {},
+        }
+    }
+
+    /// Lets Provisioned count from the request for a successor. A pool gives a failing provider some time from that
+    /// moment, and the outage or the drain of the last instance must not use it up.
+    fn restart_wait(&mut self) {
+        let mut conditions = self.status.conditions.iter_mut();
+        if let Some(provisioned) = conditions.find(|it| it.type_ == c::PROVISIONED) {
+            provisioned.last_transition_time = c::api_time(self.pass.now);
         }
     }
 
