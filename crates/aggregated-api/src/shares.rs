@@ -21,6 +21,10 @@ impl Shares {
         self.total == 0
     }
 
+    pub(crate) fn total(&self) -> usize {
+        self.total
+    }
+
     pub(crate) fn held_by(&self, name: &str) -> usize {
         self.by_name.get(name).copied().unwrap_or(0)
     }

@@ -31,6 +31,9 @@ use crate::store::{self, Batch, Revision, Store};
 /// How long a read waits for the cache to reach a revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The memory that the history may take however few objects there are, unless [`HistoryLimits`] allow less.
+const SHORT_HISTORY_BYTES: usize = 4 << 20;
+
 /// The watch cache of a store.
 pub struct StoreCache {
     store: Arc<dyn Store>,
@@ -160,12 +163,19 @@ impl StoreCache {
         // The kind with the largest history pays for an excess, so that a busy kind does not end
         // the watches of a quiet one.
         let total: usize = histories.iter().map(|(bytes, _)| bytes).sum();
-        let excess = total.saturating_sub(self.limits.bytes);
+        let excess = total.saturating_sub(self.history_limit());
         if excess > 0
             && let Some((bytes, kind)) = histories.iter().max_by_key(|(bytes, _)| *bytes)
         {
             kind.shorten_history(bytes.saturating_sub(excess));
         }
+    }
+
+    /// The bytes that the history may take now. A watcher that falls behind it has to list all objects again, so a long
+    /// history is only worth its memory if they are many.
+    fn history_limit(&self) -> usize {
+        let quarter = self.stored_bytes.lock().total() / 4;
+        quarter.max(SHORT_HISTORY_BYTES).min(self.limits.bytes)
     }
 
     /// Updates the size of a namespace after an object has changed from `previous` to `current`.
@@ -338,6 +348,24 @@ mod tests {
         let total: usize = kinds.iter().map(|kind| kind.history_bytes()).sum();
         assert!(total <= limits.bytes, "{total}");
         assert!(kinds[0].has_history_after(start));
+    }
+
+    #[tokio::test]
+    async fn the_history_grows_with_the_stored_objects() {
+        let store: Arc<dyn Store> = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
+        let cache = StoreCache::start(Arc::clone(&store)).await.unwrap();
+        let kind = cache.kind("/registry/g/ks/");
+        let value = format!(r#"{{"metadata":{{}},"filler":"{}"}}"#, "x".repeat(500_000));
+        // Eight objects have 4 MB, and 64 have 32 MB.
+        for (objects, history_mib) in [(0..8, 3), (8..64, 7)] {
+            for name in objects {
+                let key = format!("/registry/g/ks/{name}");
+                let put = Op::Put(key.into(), value.clone().into());
+                store.txn(Vec::new(), vec![put]).await.unwrap();
+            }
+            cache.wait_until_fresh().await.unwrap();
+            assert_eq!(kind.history_bytes() >> 20, history_mib);
+        }
     }
 
     #[tokio::test]

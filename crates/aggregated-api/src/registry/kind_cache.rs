@@ -17,6 +17,7 @@ pub struct HistoryLimits {
     /// Maximum number of changes of each kind.
     pub changes: usize,
     /// Maximum memory of the changes of all kinds together, in bytes. An object that two changes share counts twice.
+    /// Above 4 MiB, the changes take at most a quarter of the size of the stored objects.
     pub bytes: usize,
 }
 
