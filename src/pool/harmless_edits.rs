@@ -54,15 +54,20 @@ struct Answers {
 struct Question {
     member_uid: Option<String>,
     machine_hash: Option<String>,
+    /// The Secret with the machine's login. The status may name it only after the hash is stored.
+    credentials_secret: Option<String>,
     new_spec_hash: String,
 }
 
 impl Question {
     fn new(member: &Proxy, new_spec: &ProxySpec) -> Self {
         let machine_hash = member.annotations().get(names::ANNOTATION_SPEC_HASH);
+        let status = member.status.as_ref();
+        let credentials_secret = status.and_then(|it| it.credentials_secret.as_ref());
         Self {
             member_uid: member.uid(),
             machine_hash: machine_hash.cloned(),
+            credentials_secret: credentials_secret.map(|it| it.name.clone()),
             new_spec_hash: spec_hash::of_template(new_spec),
         }
     }

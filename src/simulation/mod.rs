@@ -250,6 +250,13 @@ fn one_error_after_an_outage_does_not_exhaust_a_placement() {
     assert_promises_are_kept(&(143_527..=143_527));
 }
 
+/// In this history, the owner names another Secret with the same text while a new member waits for its machine.
+#[test]
+#[ignore = "group: slow"]
+fn a_harmless_edit_keeps_a_machine_that_is_bought_after_it() {
+    assert_promises_are_kept(&(143_773..=143_773));
+}
+
 /// Whether a machine was deleted before one that is older.
 fn has_overtaken(outcome: &HistoryResult, newer: usize) -> bool {
     let (older, rest) = outcome.machines.split_at(newer);
