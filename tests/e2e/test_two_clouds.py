@@ -361,7 +361,8 @@ def test_the_operator_and_the_doctor_warn_of_one_file_for_two_clouds(
             "apiVersion": "crawl.example.com/v1alpha1",
             "kind": "Proxy",
             "metadata": {"name": "rejected"},
-            "spec": {"provider": "second"},
+            # Without a login, it needs no Secret, so its namespace need not be opened.
+            "spec": {"provider": "second", "auth": {"allowedCIDRs": ["192.0.2.0/24"]}},
         }
         warning = "the providers first and second read the same file"
         with cluster.operator("proxy-operator", "--providers-config=providers.yaml"):
