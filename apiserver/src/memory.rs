@@ -10,8 +10,8 @@ use runtime_kit::clock::Clock;
 /// resumes from an older revision reads the store.
 const HISTORY_IN_MEMORY: Duration = Duration::from_secs(30);
 
-/// Lets the allocator return free memory to the system after 10 ms. With its default of a second, the peak
-/// of a burst also includes what the burst has already freed.
+/// Lets the allocator return free memory to the system after 10 ms. With its default of a second, freed
+/// memory piles up during a burst of large requests.
 pub(crate) fn return_free_memory_soon() {
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 10);
 }

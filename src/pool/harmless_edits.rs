@@ -54,7 +54,7 @@ struct Answers {
 struct Question {
     member_uid: Option<String>,
     machine_hash: Option<String>,
-    /// The Secret with the machine's login. The status may name it only after the hash is stored.
+    /// The name in `status.credentialsSecret`. A new member gets it later than `machine_hash`, and it can change the answer.
     credentials_secret: Option<String>,
     new_spec_hash: String,
 }

@@ -42,7 +42,7 @@ impl Builder<'_> {
             },
             Action::Create | Action::StoreId | Action::AwaitRunning => {
                 if self.status.termination.is_some() {
-                    self.restart_wait();
+                    self.reset_transition_time();
                 }
                 let message = "the instance does not run yet, or has no address";
                 self.set_requested(c::REASON_PROVISIONING, message);
@@ -88,9 +88,9 @@ impl Builder<'_> {
         }
     }
 
-    /// Lets Provisioned count from the request for a successor. A pool gives a failing provider some time from that
-    /// moment, and the outage or the drain of the last instance must not use it up.
-    fn restart_wait(&mut self) {
+    /// Sets the `lastTransitionTime` of Provisioned to now. The condition has been False since the old instance stopped
+    /// or began to drain, and a pool would count all that time as a failure of the provider to create the new one.
+    fn reset_transition_time(&mut self) {
         let mut conditions = self.status.conditions.iter_mut();
         if let Some(provisioned) = conditions.find(|it| it.type_ == c::PROVISIONED) {
             provisioned.last_transition_time = c::api_time(self.pass.now);

@@ -31,8 +31,8 @@ use crate::store::{self, Batch, Revision, Store};
 /// How long a read waits for the cache to reach a revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The memory that the history may take however few objects there are, unless [`HistoryLimits`] allow less.
-const SHORT_HISTORY_BYTES: usize = 4 << 20;
+/// The limit on the history of changes while the store has few objects, in bytes.
+const MIN_HISTORY_LIMIT: usize = 4 << 20;
 
 /// The watch cache of a store.
 pub struct StoreCache {
@@ -171,11 +171,11 @@ impl StoreCache {
         }
     }
 
-    /// The bytes that the history may take now. A watcher that falls behind it has to list all objects again, so a long
-    /// history is only worth its memory if they are many.
+    /// The present limit on the history of changes, in bytes. It grows with the stored objects, because a watcher that
+    /// falls behind the history has to list them again, which is cheap only if they are few.
     fn history_limit(&self) -> usize {
         let quarter = self.stored_bytes.lock().total() / 4;
-        quarter.max(SHORT_HISTORY_BYTES).min(self.limits.bytes)
+        quarter.max(MIN_HISTORY_LIMIT).min(self.limits.bytes)
     }
 
     /// Updates the size of a namespace after an object has changed from `previous` to `current`.
@@ -356,7 +356,8 @@ mod tests {
         let cache = StoreCache::start(Arc::clone(&store)).await.unwrap();
         let kind = cache.kind("/registry/g/ks/");
         let value = format!(r#"{{"metadata":{{}},"filler":"{}"}}"#, "x".repeat(500_000));
-        // Eight objects have 4 MB, and 64 have 32 MB.
+        // With 8 objects, the minimum of 4 MiB applies. With 64, the limit is a quarter of their 32 MB, or 7.6 MiB.
+        // The history has whole changes, so it stays a little below each limit.
         for (objects, history_mib) in [(0..8, 3), (8..64, 7)] {
             for name in objects {
                 let key = format!("/registry/g/ks/{name}");

@@ -17,7 +17,7 @@ pub struct HistoryLimits {
     /// Maximum number of changes of each kind.
     pub changes: usize,
     /// Maximum memory of the changes of all kinds together, in bytes. An object that two changes share counts twice.
-    /// Above 4 MiB, the changes take at most a quarter of the size of the stored objects.
+    /// The cache also limits them to a quarter of the size of the stored objects, or to 4 MiB if that is more.
     pub bytes: usize,
 }
 
