@@ -1,6 +1,6 @@
 """All kinds of case, by their names. Each is a function that draws a scenario at random from a seed."""
 
-from . import bad_luck, benchmarks, combinations, gateways, kept_exit, ordinary, repetitions, special
+from . import bad_luck, benchmarks, combinations, front_pages, gateways, kept_exit, ordinary, repetitions, special
 
 KINDS = (
     benchmarks.KINDS
@@ -11,4 +11,5 @@ KINDS = (
     | gateways.KINDS
     | kept_exit.KINDS
     | repetitions.KINDS
+    | front_pages.KINDS
 )

@@ -45,7 +45,7 @@ OPTIONS: list[dict[str, Any]] = [
     {"requests_per_proxy": 1},
     {"rotate": True},
     {"rotate": False},
-    {"raise_refused": True},
+    {"raise_refused": False},
 ]
 
 
@@ -95,10 +95,6 @@ def _two_pools(case: Case, chance: Random) -> Scenario:
     return scenario
 
 
-def _unpaced(case: Case, chance: Random) -> Scenario:
-    return Scenario.of(case, threads=chance.choice([1, 16]), options={"pace": False})
-
-
 def _options(case: Case, chance: Random) -> Scenario:
     options = chance.choice(OPTIONS)
     case.client += f" with {options}"
@@ -107,7 +103,7 @@ def _options(case: Case, chance: Random) -> Scenario:
 
 def _deadline(case: Case, chance: Random) -> Scenario:
     """One of the other usages gets a deadline."""
-    build = chance.choice([_one_thread, _sessions, _posts, _links, _two_pools, _unpaced])
+    build = chance.choice([_one_thread, _sessions, _posts, _links, _two_pools])
     scenario = build(case, chance)
     for crawler in scenario.crawlers:
         crawler.options = crawler.options | {"deadline": DEADLINE}
@@ -130,7 +126,6 @@ USAGES = {
     "cart": Usage(_cart, STICKY_POOLS),
     "robots": Usage(_robots),
     "two-pools": Usage(_two_pools, LISTS),
-    "unpaced": Usage(_unpaced),
     "options": Usage(_options),
     "deadline": Usage(_deadline, LISTS),
 }

@@ -1,5 +1,5 @@
-"""Sites that refuse a retry unless it differs from the first attempt: it needs the refusal's cookie, or a new
-signature.
+"""Sites for which it matters what is sent again: a retry needs the refusal's cookie or a new signature, or a good page
+advances a cursor.
 
 Each function builds one scenario of the simulation with the random generator `chance`. It starts from `healthy_case`,
 whose arguments are a description of the site and, optionally, the pool: a number of proxies, or the kind of a gateway.
@@ -11,10 +11,12 @@ from random import Random
 
 from crawling.failures import answers
 from crawling.failures.answers import Answer
+from crawling.failures.cases import Share
 
 from .. import programs
 from ..scenario import Scenario
 from ..world.messages import NONCE, Request
+from ..world.sites import Cursor
 from .drawing import healthy_case, seeded
 
 POOLS = ["4", "10", "rotating"]
@@ -68,10 +70,18 @@ def _nonces(chance: Random) -> Scenario:
     return scenario
 
 
+def _cursor(chance: Random) -> Scenario:
+    options = chance.choice([{}, {"session": "reader"}])
+    case = healthy_case(chance, f"keeps a cursor, with {options}", "10", pages=40)
+    case.random_errors = Share(0.3, answers.BAD_GATEWAY)
+    return Scenario.of(case, Cursor, threads=1, options=options)
+
+
 KINDS = seeded(
     {
         "repetitions/cookie-of-refusal": _cookie_of_refusal,
         "repetitions/cookie-of-ban": _cookie_of_ban,
         "repetitions/nonces": _nonces,
+        "repetitions/cursor": _cursor,
     }
 )

@@ -109,7 +109,8 @@ def _kept_exit_refused(chance: Random) -> Scenario:
 def _answered_challenge(chance: Random) -> Scenario:
     case = healthy_case(chance, "challenges everybody, and the program answers", chance.choice(["10", "sessions"]))
     program = programs.get_past_challenge
-    return Scenario.of(case, Challenges, threads=1, program=program, options=SESSION, keeps_proxy=True)
+    options = SESSION | {"raise_refused": False}
+    return Scenario.of(case, Challenges, threads=1, program=program, options=options, keeps_proxy=True)
 
 
 def _challenged_hop(chance: Random) -> Scenario:
@@ -207,7 +208,7 @@ def _own_rule(chance: Random) -> Scenario:
     case = healthy_case(chance, "shows 30 % of the exits a captcha that only the program's rule knows")
     case.banned = Share(0.3, CAPTCHA)
     options = {"rule": lambda response: "Banned" if response.text == CAPTCHA.body else None}
-    return Scenario.of(case, options={**options, "pace": chance.random() < 0.5})
+    return Scenario.of(case, options=options)
 
 
 def _returning_visitor(chance: Random) -> Scenario:

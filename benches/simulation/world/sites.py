@@ -103,6 +103,15 @@ class Orders(Website):
         return response
 
 
+class Cursor(Website):
+    """Each good response but the front page advances a cursor, so a page that is sent twice loses records."""
+
+    def page(self, request: Request, exit: str) -> Response:
+        if request.path != "/":
+            self.actions[request.url] += 1
+        return super().page(request, exit)
+
+
 class Cart(Website):
     """Each URL but that of the front page carries out an action, and redirects to a page with the result."""
 
