@@ -45,9 +45,8 @@ MECHANISMS: dict[str, dict[str, object]] = {
     "few-strikes": {"strikes.STRIKES": None, "strikes.BAD_STATUS_STRIKES": None},
     "others-as-control": {"strikes.Strikes.have_others_worked": _never, "host.Host.has_parallel_requests": _never},
     "bad-luck": {"host.Host.is_flaky": _never, "strikes.MAX_FORGIVEN": -math.inf},
-    "robots-txt": {
-        f"{name}._is_robots_txt": property(_never, lambda *_: None) for name in ("retry.Retries", "strikes.Strikes")
-    },
+    "second-opinion": {"retry.Retries.needs_second_opinion": _never},
+    "closed-front-page": {"controls.Controls.proves_nothing": _never},
     "hops": {"hops.Hops.choose": _always_named("hops.Restart.FIRST_URL")},
     "challenges": {"attempt.Attempt.returns_challenge": False},
     "early-fallback": {"fallbacks.Fallbacks.admit_early": _never},

@@ -9,10 +9,8 @@ import asyncio
 import re
 from base64 import b64decode
 from collections.abc import AsyncIterator, Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from urllib.parse import urljoin
 
 from crawl_leases import Client, ConfigurationError, LeaseError, PageRefused, _background
 from crawl_leases._adapter.adapter import Adapter
@@ -109,11 +107,8 @@ class _Library(Library[Request, Response, Transport]):
     def renew(self, request: Request) -> Request:
         return request.renewed()
 
-    def without_login(self, request: Request) -> Request:
-        return replace(request, headers={})
-
-    def front_page(self, request: Request) -> Request:
-        return Request("GET", urljoin(request.url, "/"), {}, request.timeout, follows_redirects=False)
+    def control_request(self, request: Request, url: str) -> Request:
+        return Request("GET", url, {}, request.timeout, follows_redirects=False)
 
 
 class _RedirectingLibrary(_Library):

@@ -1,7 +1,7 @@
 """Sites whose front page says nothing about an exit, although the client tests exits with that page.
 
-An open front page is served to banned exits too, as from a cache. A closed one is refused to everybody, as by many APIs.
-Each kind exists for a visitor, and for a program that logs in with a session.
+An open front page is served to banned exits too, as from a cache. A closed one is refused to everybody, as by many
+APIs. Each kind exists for a visitor, and for a program that logs in with a session.
 """
 
 from collections.abc import Callable

@@ -14,8 +14,7 @@ from crawlee.http_clients import HttpClient, HttpResponse
 from crawlee.sessions import Session
 from yarl import URL
 
-from ._adapter import front_page
-from ._pool import LOGIN_HEADERS
+from ._adapter import control
 from ._responses.outcome import REDIRECTS
 
 BODY_HEADERS = ("content-encoding", "content-language", "content-length", "content-location", "content-type")
@@ -43,7 +42,8 @@ class Hop:
     is_stream: bool = False
     #: How many redirects have led here.
     redirects: int = 0
-    follows_redirects: bool = True
+    #: A control request follows no redirect, and gets none of the headers of the client.
+    is_control: bool = False
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -57,12 +57,9 @@ class Hop:
         later = {"cookie": cookies, "authorization": urlsplit(self.url).username}
         return {**(self.headers or {}), **{name: value for name, value in later.items() if value}}
 
-    def without_login(self) -> Self:
-        return replace(self._without(*LOGIN_HEADERS), session=None, send=send_request, is_stream=False)
-
-    def front_page(self) -> "Hop":
-        headers = {name: value for name, value in (self.headers or {}).items() if front_page.keeps_header(name)}
-        return Hop(front_page.url_of(self.url), self.timeout, headers=headers, follows_redirects=False)
+    def control_request(self, url: str) -> "Hop":
+        headers = {name: value for name, value in (self.headers or {}).items() if control.keeps_header(name)}
+        return Hop(url, self.timeout, headers=headers, is_control=True)
 
     def follow(self, response: HttpResponse) -> Self | None:
         """Returns the request that a redirect asks for, by the rules of the Fetch standard."""

@@ -29,8 +29,6 @@ class Caller:
     own_cookies: list[str]
     #: What signs the request again. It is None if that is not possible, or if the request follows a redirect.
     auth: httpx.Auth | None
-    #: Whether the request may have a signature that we cannot renew.
-    has_lasting_signature: bool
 
     @classmethod
     def of(cls, request: httpx.Request) -> Self | None:
@@ -40,14 +38,12 @@ class Caller:
             return None
         own_cookies = _own_cookies(request, call.client)
         renews_cookies = not _has_program_chosen_cookies(request, call, own_cookies)
-        is_signed = _is_signed(request, call)
-        can_sign_again = is_signed and _can_run_twice(call.auth)
+        can_sign_again = _is_signed(request, call) and _can_run_twice(call.auth)
         return cls(
             client=ref(call.client),
             renews_cookies=renews_cookies,
             own_cookies=own_cookies,
             auth=call.auth if can_sign_again else None,
-            has_lasting_signature=is_signed and not can_sign_again,
         )
 
     def keep_cookies(self, response: httpx.Response) -> None:

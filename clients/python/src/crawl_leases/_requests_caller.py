@@ -30,8 +30,6 @@ class Caller:
     own_cookies: list[str]
     #: What signs the request again. It is None if that is not possible, or if the request follows a redirect.
     auth: Callable[[PreparedRequest], PreparedRequest] | None
-    #: Whether the request may have a signature that we cannot renew.
-    has_lasting_signature: bool
 
     @classmethod
     def of(cls, request: PreparedRequest) -> Self | None:
@@ -49,7 +47,6 @@ class Caller:
                 renews_cookies=not _was_prepared_without_jar(request, session, own_cookies),
                 own_cookies=own_cookies,
                 auth=None,
-                has_lasting_signature=_is_signer(session.auth),
             )
 
         # The program has called a method such as `session.get`. That sends a first request, and then its redirects.
@@ -62,7 +59,7 @@ class Caller:
         else:
             renews_cookies = not _has_header_of_program(request, program_arguments, session)
             signer = _signer_of(program_arguments, session)
-        return cls(ref(session), renews_cookies, own_cookies, auth=signer, has_lasting_signature=False)
+        return cls(ref(session), renews_cookies, own_cookies, auth=signer)
 
     def keep_cookies(self, response: Response) -> None:
         """Stores the cookies of a response in the jar. The session cannot do that for a response that we retry."""
@@ -124,12 +121,7 @@ def _has_header_of_program(request: PreparedRequest, program_arguments: Request,
 def _signer_of(program_arguments: Request, session: Session) -> Any:
     """Returns the `auth` of the call or else that of the session, or None if that signs nothing."""
     auth = session.auth if program_arguments.auth is None else program_arguments.auth
-    return auth if _is_signer(auth) else None
-
-
-def _is_signer(auth: object) -> bool:
-    """Whether `auth` may do more than add a fixed password."""
-    return type(auth) is not HTTPBasicAuth and callable(auth)
+    return auth if callable(auth) and type(auth) is not HTTPBasicAuth else None
 
 
 def _cookies_for(request: PreparedRequest, session: Session) -> str:

@@ -22,7 +22,7 @@ from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from multidict import CIMultiDictProxy
 from yarl import URL
 
-from ._adapter import front_page, renewal
+from ._adapter import control, renewal
 from ._adapter.adapter import Adapter, Options
 from ._adapter.library import Library
 from ._blocks.known import MAX_BODY_BYTES
@@ -30,7 +30,7 @@ from ._lease.downloads import Download
 from ._lease.exit import Exit
 from ._page.case import SAFE_METHODS
 from ._page.deadline import running_deadline
-from ._pool import LOGIN_HEADERS, Ticket
+from ._pool import Ticket
 from ._private import aiohttp as private
 from ._responses.meter import Meter, content_length
 from ._responses.outcome import REDIRECTS
@@ -142,19 +142,12 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         renewal.set_cookies(renewed.headers, own_cookies, _cookies_for(original))
         return _Request(renewed, handler, own_cookies)
 
-    def without_login(self, request: _Request) -> _Request:
-        anonymous = copy(request.original)
-        anonymous.headers = anonymous.headers.copy()
-        for name in LOGIN_HEADERS:
-            anonymous.headers.popall(name, None)
-        return _Request(anonymous, request.handler, own_cookies=[])
-
-    def front_page(self, request: _Request) -> _Request:
+    def control_request(self, request: _Request, url: str) -> _Request:
         page, handler, _ = request
         front = type(page)(
             "GET",
-            page.url.origin().with_path("/"),
-            headers=[(name, value) for name, value in page.headers.items() if front_page.keeps_header(name)],
+            type(page.url)(url),
+            headers=[(name, value) for name, value in page.headers.items() if control.keeps_header(name)],
             skip_auto_headers=page.skip_auto_headers,
             version=page.version,
             loop=page.loop,

@@ -22,6 +22,7 @@ from crawlee.errors import ProxyError
 from crawlee.http_clients import HttpClient, HttpCrawlingResult, HttpResponse, ImpitHttpClient
 from crawlee.proxy_configuration import ProxyInfo
 
+from ._adapter import control
 from ._adapter.adapter import Adapter, Options
 from ._adapter.library import Library
 from ._crawlee_request import Hop
@@ -44,6 +45,7 @@ MAX_REDIRECTS = 20
 
 class _Transport(NamedTuple):
     client: HttpClient
+    anonymous_client: HttpClient
     proxy: ProxyInfo
 
 
@@ -75,16 +77,19 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
             password=Secret(unquote(url.password or "")),
         )
         arguments: dict[str, Any] = self._arguments | {"follow_redirects": False}
-        return _Transport(ImpitHttpClient(**arguments), proxy)
+        headers = {name: it for name, it in (arguments.get("headers") or {}).items() if control.keeps_header(name)}
+        anonymous_arguments: dict[str, Any] = arguments | {"headers": headers}
+        return _Transport(ImpitHttpClient(**arguments), ImpitHttpClient(**anonymous_arguments), proxy)
 
     async def close(self, transport: _Transport) -> None:
         await transport.client.cleanup()
+        await transport.anonymous_client.cleanup()
 
     async def send(self, transport: _Transport, request: Hop, meter: Meter) -> HttpResponse:
         hop = request
         deadline = monotonic() + request.timeout.total_seconds()
         limit = self._arguments.get("max_redirects", MAX_REDIRECTS)
-        follows_redirects = request.follows_redirects and self._arguments.get("follow_redirects", True)
+        follows_redirects = not request.is_control and self._arguments.get("follow_redirects", True)
         try:
             while True:
                 response = await _send_hop(transport, hop, deadline, meter)
@@ -104,11 +109,8 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
     def request_headers(self, request: Hop) -> Mapping[str, str]:
         return HttpHeaders({**(self._arguments.get("headers") or {}), **request.headers_with_login})
 
-    def without_login(self, request: Hop) -> Hop:
-        return request.without_login()
-
-    def front_page(self, request: Hop) -> Hop:
-        return request.front_page()
+    def control_request(self, request: Hop, url: str) -> Hop:
+        return request.control_request(url)
 
     def head(self, response: HttpResponse) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
@@ -142,9 +144,9 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
 
 
 async def _send_hop(transport: _Transport, hop: Hop, deadline: float, meter: Meter) -> HttpResponse:
-    client, proxy = transport
+    client = transport.anonymous_client if hop.is_control else transport.client
     timeout = timedelta(seconds=deadline - monotonic())
-    response = await hop.send(client, hop.url, proxy_info=proxy, timeout=timeout, **hop.arguments)
+    response = await hop.send(client, hop.url, proxy_info=transport.proxy, timeout=timeout, **hop.arguments)
     vars(response)["lease_hop"] = hop
     headers = response.headers
     # impit hides its connections, so each exit is assumed to keep one.

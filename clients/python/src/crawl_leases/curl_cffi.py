@@ -31,7 +31,6 @@ class _Leases:
         check_arguments(arguments)
         self._library = library
         self._is_closed = False
-        options.setdefault("raise_refused", True)
         self._adapter = Adapter(library, pool, **options)
 
     async def close(self) -> None:

@@ -26,7 +26,7 @@ _versions.require("httpx")
 
 import httpx
 
-from ._adapter import front_page
+from ._adapter import control
 from ._adapter.adapter import Adapter, Options, run_blocking
 from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
@@ -36,7 +36,7 @@ from ._httpx_deadline import ShrinkingTimeouts, read_until_deadline
 from ._lease.downloads import Download
 from ._page.case import SAFE_METHODS
 from ._page.deadline import running_deadline
-from ._pool import LOGIN_HEADERS, Ticket
+from ._pool import Ticket
 from ._private import httpx as private
 from ._responses.meter import Meter
 from ._responses.proxy_errors import TunnelFailure, record_failure
@@ -237,20 +237,10 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         _positions[renewed] = _positions.get(request, [])
         return renewed
 
-    def has_lasting_signature(self, request: httpx.Request) -> bool:
-        return request in _callers and _callers[request].has_lasting_signature
-
-    def without_login(self, request: httpx.Request) -> httpx.Request:
-        anonymous = twin_of(request)
-        anonymous.headers = request.headers.copy()
-        for name in LOGIN_HEADERS:
-            anonymous.headers.pop(name, None)
-        return anonymous
-
-    def front_page(self, request: httpx.Request) -> httpx.Request:
-        headers = [(name, value) for name, value in request.headers.raw if front_page.keeps_header(name)]
+    def control_request(self, request: httpx.Request, url: str) -> httpx.Request:
+        headers = [(name, value) for name, value in request.headers.raw if control.keeps_header(name)]
         extensions = {name: value for name, value in request.extensions.items() if name != "target"}
-        return httpx.Request("GET", front_page.url_of(str(request.url)), headers=headers, extensions=extensions)
+        return httpx.Request("GET", url, headers=headers, extensions=extensions)
 
     def replace_request(self, hop: httpx.Request, earlier: httpx.Request, response: httpx.Response) -> None:
         """Turns `hop` into the earlier request, because the client takes its own object for the one that was sent."""

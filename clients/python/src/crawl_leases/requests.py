@@ -19,14 +19,14 @@ import urllib3
 from requests import PreparedRequest, Response, Session, exceptions
 from requests.adapters import BaseAdapter, HTTPAdapter
 
-from ._adapter import front_page
+from ._adapter import control
 from ._adapter.adapter import Adapter, Options, run_blocking
 from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
 from ._lease.downloads import Download
 from ._lease.exit import Exit
 from ._page.case import SAFE_METHODS
-from ._pool import LOGIN_HEADERS, Ticket
+from ._pool import Ticket
 from ._requests_caller import Caller
 from ._requests_connections import ArrivedBytes, ExitAdapter
 from ._responses.meter import Meter
@@ -191,20 +191,11 @@ class _Requests(Library[_Request, Response, _Transport]):
             prepared.body.seek(position)  # type: ignore[union-attr]
         return _Request(caller.renew(prepared), arguments, caller, position) if caller else request
 
-    def has_lasting_signature(self, request: _Request) -> bool:
-        return request.caller is not None and request.caller.has_lasting_signature
-
-    def without_login(self, request: _Request) -> _Request:
-        anonymous = request.prepared.copy()
-        for name in LOGIN_HEADERS:
-            anonymous.headers.pop(name, None)
-        return _Request(anonymous, request.arguments, caller=None, position=request.position)
-
-    def front_page(self, request: _Request) -> _Request:
-        headers = {name: value for name, value in request.prepared.headers.items() if front_page.keeps_header(name)}
+    def control_request(self, request: _Request, url: str) -> _Request:
+        headers = {name: value for name, value in request.prepared.headers.items() if control.keeps_header(name)}
         front = PreparedRequest()
-        front.prepare("GET", front_page.url_of(request.prepared.url or ""), headers)
-        return _Request(front, request.arguments | {"stream": False}, caller=None)
+        front.prepare("GET", url, headers)
+        return _Request(front, request.arguments | {"stream": False, "cert": None}, caller=None)
 
     def replace_request(self, hop: _Request, earlier: _Request, response: Response) -> None:
         """Turns `hop` into the earlier request, because the session takes its own object for the one it has sent."""

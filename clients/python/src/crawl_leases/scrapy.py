@@ -8,8 +8,8 @@ In settings.py:
 docs/reference/client-options.md lists all settings.
 
 The middleware carries out the steps of a `Page`, which is one URL with all attempts to fetch it. `process_request` gets
-a `Ticket` for one request through a lease. After a failure, a control request may test the exit with a page that has
-worked. `process_response` and `process_exception` end the attempt, and a retry goes through the scheduler again.
+a `Ticket` for one request through a lease. After a failure, a control request may test the exit.
+`process_response` and `process_exception` end the attempt, and a retry goes through the scheduler again.
 
 This module connects those steps to Scrapy, and carries out the page's decision: a retry, a redirect, or giving up. In
 the package `_scrapy`, tickets.py waits for the ticket, download.py sends the request through the proxy, and
@@ -48,11 +48,10 @@ from ._private import scrapy as private
 from ._responses.outcome import REFUSALS, Outcome, Result
 from ._scrapy import options, scheduling
 from ._scrapy.advice import Advice
-from ._scrapy.download import EXIT_IP, REFRESH, Download, Downloads
+from ._scrapy.download import CONTROL_URL, EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy.futures import without_blocking
 from ._scrapy.investigation import Investigation
 from ._scrapy.redirects import Redirects
-from ._scrapy.refused import OWN_BANS_SETTING, SETTING, RefusedPages
 from ._scrapy.repeats import Repeats
 from ._scrapy.retry_middleware import BuiltInRetries
 from ._scrapy.robots import hide_own_robots_txt
@@ -114,20 +113,16 @@ class LeaseMiddleware:
         self._is_offline = settings.getbool("HTTPCACHE_IGNORE_MISSING")
         self._client = Client()
         self._crawl: Crawl | None = None
-        pace = options.switch(crawler, "CRAWL_LEASES_PACE")
-        self._pace = pace
-        self._repeats = Repeats(self._retry_times, retries_errors, pace)
-        known_blocks = None
-        if options.is_set(crawler, "CRAWL_LEASES_KNOWN_BLOCKS"):
-            known_blocks = options.switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS")
-        self._downloads = Downloads(crawler, self._running_crawl, pace=pace, known_blocks=known_blocks)
+        self._repeats = Repeats(self._retry_times, retries_errors)
+        self._raise_refused = options.switch(crawler, "CRAWL_LEASES_RAISE_REFUSED")
+        known_blocks = options.switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS")
+        self._downloads = Downloads(crawler, self._running_crawl, known_blocks=known_blocks)
         self._log = CrawlLog()
         self._advice = Advice(crawler, self._log)
-        self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
+        self._targets = Targets(self._downloads.handlers, self._ttl)
         self._rotation = options.rotation_policy(crawler, self._downloads)
-        self._redirects = Redirects(crawler, self._reschedule, self._retry_times if pace else 0)
+        self._redirects = Redirects(crawler, self._reschedule, self._retry_times)
         self._waiting = Waiting(crawler)
-        self._refused_pages = RefusedPages(crawler)
         #: The pages whose next attempt is in the scheduler, by the ID in its `meta[ATTEMPTS]`.
         self._scheduled: OrderedDict[str, Page] = OrderedDict()
         self._built_in_retries = BuiltInRetries(crawler)
@@ -181,6 +176,8 @@ class LeaseMiddleware:
         request.meta.pop(BLOCK, None)
         if (earlier := self._downloads.active.get(request)) and earlier.is_control:
             return None  # A control request has its lease.
+        if CONTROL_URL in request.meta:
+            raise IgnoreRequest  # A middleware has replaced a control request, perhaps to add a login to its URL.
         if not self._needs_lease(request):
             return None
         private.require_last_middleware(self._crawler)
@@ -189,7 +186,9 @@ class LeaseMiddleware:
         place = self._downloads.place_of(request)
         try:
             page = self._page(request, self._targets.wanted(request, source, account))
-            cursor, ticket = await self._tickets.take_suitable(request, page)
+            cursor, ticket = await self._tickets.take_suitable(
+                request, page, sends_login=self._investigation.sends_login(request)
+            )
             # The spider may have yielded one object twice.
             if ticket is not None and request not in self._downloads.active:
                 cursor.answer(ticket)
@@ -333,7 +332,7 @@ class LeaseMiddleware:
             "CRAWL_LEASES_BANNED_STATUS",
             retries=self._retry_times,
             deadline=self._deadline,
-            raise_option=None if self._refused_pages.raises_for_blocks else SETTING,
+            raises_refused=self._raise_refused,
             dialect="scrapy",
         )
 
@@ -401,14 +400,14 @@ class LeaseMiddleware:
         return self._reschedule(request, page)
 
     def _mark_block(self, request: Request, page: Page, outcome: Outcome) -> None:
-        """If the last response to this request is a known block page, marks it or raises PageRefused."""
+        """If the last response to this request is a block page, marks it or raises PageRefused."""
         if outcome.block:
             request.meta[BLOCK] = outcome.block
             if outcome.redirect:
                 # Many pages are redirected to the same block page, and the spider must hear of each one.
                 scheduling.allow_redirects(request, [outcome.redirect])
-            if self._refused_pages.raises_for_block(request, outcome):
-                raise _IgnoredPage(page.address.url, outcome.status or 0, outcome.block)
+        if self._raise_refused and outcome.is_block_page:
+            raise _IgnoredPage(page.address.url, outcome.status or 0, outcome.block)
 
     def _decide(
         self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool = True
@@ -438,11 +437,10 @@ class LeaseMiddleware:
 
     def _end_page(self, request: Request, page: Page, ticket: Ticket, done: Done) -> Request | None:
         """Handles the last response to this URL. After redirects to a refusal, it may return their first request."""
-        outcome, control, _, returns_challenge = done
+        outcome, _, returns_challenge = done
         if outcome.result == Result.OK and outcome.redirect:
-            # The redirect may lead to a ban page. Without pacing, a control request that has worked rules that out.
-            exit_works = control is not None and control.result == Result.OK and not control.redirect
-            may_retry = self._repeats.has_retry_left(request, page, outcome) and (self._pace or not exit_works)
+            # The redirect may lead to a ban page.
+            may_retry = self._repeats.has_retry_left(request, page, outcome)
             self._redirects.follow(request, page, ticket, outcome.redirect, may_retry=may_retry)
             return None
         is_final = returns_challenge or outcome.is_block_url
@@ -476,14 +474,8 @@ class LeaseMiddleware:
         """Ends a page that has failed for good, and decides whether Scrapy's RetryMiddleware may still retry it."""
         self._count("gave_up")
         self._mark_block(request, page, outcome)
-        if outcome.looks_like_success:
-            # The ban page has no error status, so Scrapy would pass it to the callback like a good page.
-            if outcome.block:
-                return
-            if self._refused_pages.raises_for(request):
-                raise _IgnoredPage(page.address.url, outcome.status or 0)
-            message = "the spider gets the refused page %s. To call the errback instead, set %s"
-            log.warning(message, page.address.url, OWN_BANS_SETTING)
+        if outcome.block and outcome.looks_like_success:
+            return  # The spider may answer this challenge, and then ask for a retry.
         if self._repeats.may_have_effect(request, outcome):
             return
         if outcome.result == Result.ERROR and not (outcome.is_proxy_failure or outcome.no_tunnel):

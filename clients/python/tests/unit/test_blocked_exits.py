@@ -10,7 +10,6 @@ from collections import defaultdict
 import pytest
 from test_verdicts import SITE, pages, simulate  # noqa: F401
 
-from crawl_leases import ConfigurationError
 from crawl_leases._browser.documents import may_pass
 from crawl_leases._lease.exit import Exit
 from crawl_leases._responses.outcome import Outcome, Result, StatusCodes
@@ -22,12 +21,12 @@ VERCEL = 429, {"x-vercel-mitigated": "challenge", "retry-after": "60"}
 each_block = pytest.mark.parametrize("block", [AWS, CLOUDFLARE, VERCEL], ids=["202", "403", "429"])
 
 
-def read(response, *, url=SITE, ruling=None, banned=None, limited=None, pace=True, known_blocks=None):
+def read(response, *, url=SITE, ruling=None, banned=None, limited=None, known_blocks=True):
     """Returns the client's `Outcome` for a status and headers. `ruling` is what the user's rule has returned.
 
     `banned` and `limited` are the status codes that the user has declared to be bans and rate limits.
     """
-    codes = StatusCodes.of(banned, limited, paces=pace, known_blocks=known_blocks)
+    codes = StatusCodes.of(banned, limited, known_blocks=known_blocks)
     return codes.read_response(url, *response, ruling, Exit("http://proxy:1", None, "", 0))
 
 
@@ -44,8 +43,6 @@ def read(response, *, url=SITE, ruling=None, banned=None, limited=None, pace=Tru
         (VERCEL, {"limited": [429]}, "RateLimited", None),
         (CLOUDFLARE, {"banned": []}, "OK", None),
         (AWS, {"known_blocks": False}, "OK", None),
-        (AWS, {"pace": False}, "OK", None),
-        (VERCEL, {"pace": False}, "RateLimited", None),
         ((402, {"crawler-price": "USD 1"}), {"url": "http://shop.example.com/"}, "Banned", "cloudflare-pay-per-crawl"),
         (
             (403, CLOUDFLARE[1] | {"x-squid-error": "ERR_ACCESS_DENIED 0"}),
@@ -60,11 +57,6 @@ def read(response, *, url=SITE, ruling=None, banned=None, limited=None, pace=Tru
 def test_the_table_decides_unless_the_user_has(response, settings, result, name):
     outcome = read(response, **settings)
     assert (outcome.result, outcome.block) == (result, name)
-
-
-def test_the_table_cannot_be_turned_on_without_pacing():
-    with pytest.raises(ConfigurationError, match="known_blocks=True or pace=False"):
-        read(AWS, pace=False, known_blocks=True)
 
 
 def warnings(caplog):

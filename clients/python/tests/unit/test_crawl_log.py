@@ -25,7 +25,7 @@ from crawl_leases._log.crawl_log import CrawlLog
 from crawl_leases._log.site_log import Failure
 from crawl_leases._page import news
 from crawl_leases._page.case import Address
-from crawl_leases._page.known_pages import GoodPages
+from crawl_leases._page.host_memory import HostMemory
 from crawl_leases._page.page import Page
 from crawl_leases._responses.outcome import Outcome, Result
 from crawl_leases._rule.attempt import Kind
@@ -88,9 +88,8 @@ def test_the_shared_cases(case, monkeypatch, caplog):
         assert lines == case["lines"]
 
 
-@pytest.mark.parametrize("pace", [True, False])
-def test_the_pages_of_a_dead_host_have_no_warnings_of_their_own(simulate, caplog, pace):  # noqa: F811
-    crawl = simulate(lambda *_: Outcome(Result.ERROR, no_tunnel=pace), pace=pace).run(pages(200))
+def test_the_pages_of_a_dead_host_have_no_warnings_of_their_own(simulate, caplog):  # noqa: F811
+    crawl = simulate(lambda *_: Outcome(Result.ERROR, no_tunnel=True)).run(pages(200))
     assert len(crawl.lost) == 200
     assert len(warnings(caplog)) <= 2
     assert "whether it is up" in caplog.text
@@ -156,7 +155,7 @@ def test_no_line_speaks_of_all_exits_if_one_was_tried(simulate, caplog, failure,
 
 
 def test_a_site_that_closes_is_named_early_although_no_request_can_be_repeated(simulate, caplog, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(GoodPages, "add", lambda *_: None)
+    monkeypatch.setattr(HostMemory, "note_page_of_get", lambda *_: None)
 
     def site(crawl, *_):
         is_closed = crawl.requests.total() >= 200 and crawl.now < 60
@@ -167,8 +166,8 @@ def test_a_site_that_closes_is_named_early_although_no_request_can_be_repeated(s
     assert "refuses every request" in caplog.text
 
 
-def test_without_pacing_a_site_that_answers_only_500_is_not_healthy(simulate, caplog):  # noqa: F811
-    simulate(lambda *_: 500, pace=False).run(pages(20)).log.end()
+def test_a_site_that_answers_only_500_is_not_healthy(simulate, caplog):  # noqa: F811
+    simulate(lambda *_: 500).run(pages(20)).log.end()
     assert 'No proxy gets a page from https://shop.example.com ("status 500")' in caplog.text
 
 
@@ -182,7 +181,7 @@ def test_a_crawl_with_an_unknown_block_is_not_healthy(simulate, caplog, status, 
 
 
 def test_the_warning_about_a_block_after_good_pages_says_when_its_advice_holds(caplog):
-    BlockNews().warn("shop", "cloudflare-challenge", EVERY_EXIT_AFTER_PAGES, None, in_browser=False)
+    BlockNews().warn("shop", "cloudflare-challenge", EVERY_EXIT_AFTER_PAGES, in_browser=False)
     assert "If the block stays, only a browser can help" in caplog.text
 
 

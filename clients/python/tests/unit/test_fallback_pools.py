@@ -51,6 +51,7 @@ class Scripted(Library):
     open = staticmethod(lambda use: use.exit.pool)
     request_headers = staticmethod(lambda request: {})
     head = staticmethod(lambda response: (response.status, {}))
+    control_request = staticmethod(lambda request, url: request)
     was_not_sent = None
 
     async def send(self, transport, request, meter):
@@ -130,5 +131,5 @@ def test_a_page_that_waits_for_a_silent_pool_makes_an_early_fallback(monkeypatch
     monkeypatch.setattr("crawl_leases._rule.fallbacks.MAX_PAUSE", 0)
     with crawler(Pools()) as fetch:
         assert fetch(a=200) == (200, "a")
-        # The fourth request repeats the good page, to test the exit.
+        # The fourth request is a control request.
         assert fetch(a=403, b=200) == (200, "aaaab")

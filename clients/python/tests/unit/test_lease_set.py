@@ -126,9 +126,7 @@ def test_a_retry_waits_for_a_slow_handover_if_that_brings_an_exit_that_works(oth
         broken = await take(leases)
         leases.finish(broken)
         # The usual wait for another site's exit is already over.
-        tried = Tried(
-            exits={broken.exit.name}, with_error={broken.exit.name}, at=monotonic() - HANDOVER_SECONDS, not_before=0
-        )
+        tried = Tried(exits={broken.exit.name}, with_error={broken.exit.name}, at=monotonic() - HANDOVER_SECONDS)
         retry = asyncio.wrap_future(leases.acquire(WANTED, tried, lambda: False))
         while not retry.done() and leases.obstacle(WANTED) is None:
             await asyncio.sleep(0.01)

@@ -272,7 +272,7 @@ def mark_as_working(ticket):
 
 def failed_through(exit_names):
     """Returns the record of a page that these exits have just refused. With it, a request is a retry."""
-    return Tried(exits=exit_names, with_error=(), at=monotonic(), not_before=0)
+    return Tried(exits=exit_names, with_error=(), at=monotonic())
 
 
 class Crawler:

@@ -5,7 +5,6 @@ requests, and not a slot of a proxy.
 """
 
 import gzip
-from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -13,13 +12,11 @@ from scrapy import Request, Spider
 from scrapy.core.downloader import Downloader
 from scrapy.core.downloader.handlers.http11 import HTTP11DownloadHandler
 from scrapy.http import Response
-from scrapy.http.request import NO_CALLBACK
 from scrapy.utils.test import get_crawler
 
 from crawl_leases import ConfigurationError, _versions, errors
 from crawl_leases._lease.exit import Exit
 from crawl_leases._responses.outcome import Outcome
-from crawl_leases._scrapy.refused import RefusedPages
 from crawl_leases._scrapy.slots import Slots
 from crawl_leases.scrapy import LeaseMiddleware
 
@@ -113,50 +110,14 @@ def test_a_newer_scrapy_than_the_tested_one_causes_one_warning(monkeypatch, capl
     assert caplog.text.count(f"but {version} is installed") == warnings
 
 
-class WithErrbacks(Spider):
-    """A spider with two errbacks. Only `check_failure` names `PageRefused`, which shows that it expects that error."""
-
-    name = "errbacks"
-
-    def log_failure(self, failure):
-        self.logger.error(failure)
-
-    def check_failure(self, failure):
-        return failure.check(errors.PageRefused)
-
-
-@pytest.mark.parametrize(
-    ("setting", "arguments", "is_raised"),
-    [
-        (None, {}, False),
-        (None, {"errback": WithErrbacks().log_failure}, False),
-        (None, {"errback": print}, False),
-        (None, {"errback": WithErrbacks().check_failure}, True),
-        (None, {"errback": partial(WithErrbacks().check_failure)}, True),
-        (None, {"callback": NO_CALLBACK}, True),
-        ("1", {}, True),
-        ("False", {"errback": WithErrbacks().check_failure}, False),
-    ],
-)
-def test_page_refused_is_raised_for_those_who_expect_it(setting, arguments, is_raised):
-    crawler = get_crawler(Spider, {"CRAWL_LEASES_RAISE_PAGE_REFUSED": setting})
-    assert RefusedPages(crawler).raises_for(Request(URL, **arguments)) == is_raised
-
-
-def test_a_spider_expects_page_refused_also_behind_another_errback():
-    crawler = get_crawler(WithErrbacks)
-    crawler.spider = WithErrbacks()
-    assert RefusedPages(crawler).raises_for(Request(URL, errback=lambda failure: None))
-
-
 def test_a_limit_that_would_stall_the_crawl_is_refused():
     with pytest.raises(ConfigurationError, match="CRAWL_LEASES_MAX"):
         middleware(CRAWL_LEASES_MAX=0)
 
 
 def test_a_switch_must_be_true_or_false():
-    with pytest.raises(ConfigurationError, match="CRAWL_LEASES_PACE must be True or False"):
-        middleware(CRAWL_LEASES_PACE="slow")
+    with pytest.raises(ConfigurationError, match="CRAWL_LEASES_RAISE_REFUSED must be True or False"):
+        middleware(CRAWL_LEASES_RAISE_REFUSED="slow")
 
 
 def test_an_old_default_handler_gets_no_https_proxy_for_an_https_site(monkeypatch):

@@ -106,7 +106,7 @@ def fail(library, answer, scheme="https"):
     """Sends a request through a proxy with this answer. Returns the outcome, and the exception that the user gets."""
     with proxy(answer) as exit, pytest.raises(Exception) as raised:
         asyncio.run(send(library, exit, f"{scheme}://127.0.0.1:9/", 0.5 if answer is HANG else 60))
-    return StatusCodes([], [], paces=True).read_error(NetworkError(raised.value), exit), raised.value
+    return StatusCodes([], []).read_error(NetworkError(raised.value), exit), raised.value
 
 
 @each_library

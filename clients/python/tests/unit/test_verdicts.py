@@ -5,8 +5,8 @@ pauses for some seconds. If it is still refused after its pauses, it goes into c
 "rest" for that.
 
 `simulate(site).run(paths)` crawls with 16 workers through ten exits, each of which serves about ten requests a second.
-`site` gets the `Simulation`, the number of an exit and a path, and returns the response. A control request repeats a
-good page to test an exit. A strike is a failure that may be due to the page, and _rule/strikes.py has their limits.
+`site` gets the `Simulation`, the number of an exit and a path, and returns the response. A control request asks for the
+front page to test an exit. A strike is a failure that may be due to the page, and _rule/strikes.py has their limits.
 """
 
 import heapq
@@ -23,7 +23,7 @@ from crawl_leases._lease.pace import MAX_PAUSE, Gate, Timekeeper
 from crawl_leases._lease.turns import Turns
 from crawl_leases._lease.wanted import wanted_for
 from crawl_leases._log import block_news, crawl_log
-from crawl_leases._page import acquire, crawl, fallback, host_memory, judge, paced, page, unpaced
+from crawl_leases._page import acquire, comparison, control, crawl, fallback, host_memory, judge, page
 from crawl_leases._page.case import Sent
 from crawl_leases._page.crawl import Crawl
 from crawl_leases._page.page import Page
@@ -33,25 +33,13 @@ from crawl_leases._pool.capacity import Capacity
 from crawl_leases._pool.member import Member
 from crawl_leases._pool.site import Site, Use
 from crawl_leases._pool.ticket import ticket_for, use_of
-from crawl_leases._responses.outcome import Outcome, StatusCodes
+from crawl_leases._responses.outcome import Outcome, Result, StatusCodes
 
 SITE = "https://shop.example.com"
 #: The average seconds that a request takes.
 LATENCY = 0.1
 #: The modules of the client that read the time. They get the simulated one.
-MODULES_WITH_CLOCK = (
-    acquire,
-    block_news,
-    crawl,
-    crawl_log,
-    fallback,
-    feedback,
-    host_memory,
-    judge,
-    paced,
-    page,
-    unpaced,
-)
+MODULES_WITH_CLOCK = (acquire, block_news, control, crawl, crawl_log, fallback, feedback, host_memory, judge, page)
 
 
 def prefer(members, is_better):
@@ -64,7 +52,7 @@ class Simulation:
 
     is_closed = False
 
-    def __init__(self, monkeypatch, site, exits=10, *, pace=True, is_gateway=False):
+    def __init__(self, monkeypatch, site, exits=10, *, is_gateway=False):
         """`site` is a function of this object, the number of an exit, and a path.
 
         It returns a status, a pair of a status and a Retry-After, or an Outcome.
@@ -74,18 +62,18 @@ class Simulation:
         monkeypatch.setattr(crawl_log.CrawlLog, "_start_timer", lambda _: None)
         # This pool grants no lease for a comparison. The benchmark `simulation` tests those.
         monkeypatch.setattr(page, "needs_comparison", lambda *_: False)
+        monkeypatch.setattr(comparison, "ask_other_exits", self._ask_other_exits)
         self.now = 0.0
         self._site = site
-        self._pace = pace
         self._is_gateway = is_gateway
-        self._wanted = wanted_for("eu", "example.com", None, 300, pace)
+        self._wanted = wanted_for("eu", "example.com", None, 300)
         self.log = crawl_log.CrawlLog()
         # A page also calls `pool.reports` and `pool.feedback`. This object has the methods of the first.
         self.reports = self
         self.feedback = feedback.Feedback(nullcontext())
         self._crawl = Crawl(self, self.log)
         self._members = [self._member(number) for number in range(exits)]
-        self._codes = StatusCodes(banned=[403], rate_limited=[429], paces=pace)
+        self._codes = StatusCodes(banned=[403], rate_limited=[429])
         #: The number of requests for each path, the numbers of the exits in cooldown, and the paths that were given up.
         self.requests = Counter()
         self.in_cooldown = set()
@@ -103,7 +91,7 @@ class Simulation:
             can_pause=not self._is_gateway, turns=Turns(keeper), is_pausing=lambda _: self.now < keeper.paused_until
         )
         holding = SimpleNamespace(move_warnings=SimpleNamespace(note_last_failure=len))
-        member = Member(holding, None, "", pacer=pacer if self._pace else None)
+        member = Member(holding, None, "", pacer=pacer)
         member.number = number
         member.keeper = keeper
         # The lease takes one request at a time, and none before `free_at`.
@@ -149,16 +137,23 @@ class Simulation:
             yield max(LATENCY, next_free_at - self.now)
         cursor.answer(ticket_for(use))
         outcome = yield from self._send(use, path)
-        cursor.answer(Sent(path, "GET", outcome, may_repeat=True))
+        cursor.answer(Sent("GET", outcome, may_repeat=True))
         while isinstance(cursor.step, Check):
-            control = None
+            answer = None
             if isinstance(cursor.step, Control):
-                control = yield from self._send(use, cursor.step.request)
-            cursor.answer(control)
+                answer = yield from self._send(use, cursor.step.path)
+            cursor.answer(answer)
         self._path = path
-        cursor.answer(Final(LoginSign.NONE, lambda: path))
+        cursor.answer(Final(LoginSign.NONE))
         self.last = cursor.step
         return self.last
+
+    def _ask_other_exits(self, case, *_):
+        """Stands in for a comparison with a missing page, which takes no time."""
+        yield from ()
+        others = [it.number for it in self._usable_members() if str(it.number) != case.ticket.exit.name][:5]
+        statuses = [self._site(self, number, "/missing") or 200 for number in others]
+        return [comparison.ExitAnswer(Outcome(Result.OK), None) for status in statuses if status == 200]
 
     def _usable_members(self):
         return [member for member in self._members if member.number not in self.in_cooldown]
@@ -242,31 +237,23 @@ def pages(count, kind="page"):
     return [f"/{kind}/{number}" for number in range(count)]
 
 
-WITH_AND_WITHOUT_PACING = pytest.mark.parametrize("pace", [True, False])
-
-
-@WITH_AND_WITHOUT_PACING
 @pytest.mark.parametrize(("share", "workers"), [(0.02, 10), (0.05, 1), (0.1, 10)])
-def test_random_refusals_rest_no_exit(simulate, share, workers, pace):
-    crawl = simulate(lambda *_: 403 if random.random() < share else 200, pace=pace).run(pages(5000), workers)
+def test_random_refusals_rest_no_exit(simulate, share, workers):
+    crawl = simulate(lambda *_: 403 if random.random() < share else 200).run(pages(5000), workers)
     assert crawl.in_cooldown == set()
     assert crawl.lost == set()
 
 
-@pytest.mark.parametrize(("pace", "count"), [(True, 8000), (False, 1500)])
-def test_bans_are_found_among_random_refusals(simulate, pace, count):
+def test_bans_are_found_among_random_refusals(simulate):
     def site(crawl, exit, _):
         return 403 if random.random() < 0.1 or (exit < 3 and crawl.now > 5) else 200
 
-    assert simulate(site, pace=pace).run(pages(count)).in_cooldown == {0, 1, 2}
+    assert simulate(site).run(pages(8000)).in_cooldown == {0, 1, 2}
 
 
-@pytest.mark.parametrize(
-    ("refusal", "pace"),
-    [(403, True), (403, False), (503, True), (429, True), (429, False), ((429, "3600"), True), ((503, "2"), False)],
-)
-def test_three_exits_that_are_refused_for_good_rest_and_lose_no_page(simulate, refusal, pace):
-    crawl = simulate(lambda crawl, exit, _: refusal if exit < 3 and crawl.now > 1 else 200, pace=pace)
+@pytest.mark.parametrize("refusal", [403, 503, 429, (429, "3600")])
+def test_three_exits_that_are_refused_for_good_rest_and_lose_no_page(simulate, refusal):
+    crawl = simulate(lambda crawl, exit, _: refusal if exit < 3 and crawl.now > 1 else 200)
     crawl.run(pages(1400), workers=1)
     assert crawl.in_cooldown == {0, 1, 2}
     assert crawl.lost == set()
@@ -286,43 +273,27 @@ def test_a_banned_exit_gets_few_requests(simulate):
     assert refusals[0] <= 16
 
 
-@WITH_AND_WITHOUT_PACING
-def test_a_ban_from_one_section_loses_no_page_and_is_a_ban_only_without_pacing(simulate, pace):
+def test_a_ban_from_one_section_loses_no_page(simulate):
     paths = random.sample(pages(1000) + pages(1000, "search"), 2000)
-    crawl = simulate(lambda _, exit, path: 403 if exit == 0 and "search" in path else 200, pace=pace).run(paths)
-    assert crawl.in_cooldown == (set() if pace else {0})
+    crawl = simulate(lambda _, exit, path: 403 if exit == 0 and "search" in path else 200).run(paths)
+    assert crawl.in_cooldown == set()
     assert crawl.lost == set()
 
 
-def test_without_pacing_a_site_that_bans_one_exit_after_the_other_loses_no_page(simulate):
-    visits = Counter()
-
-    def site(_, exit, path):
-        visits[exit] += 1
-        return 403 if visits[exit] > 60 else 200
-
-    crawl = simulate(site, pace=False).run(pages(1000))
-    assert len(crawl.in_cooldown) == 10
-    assert crawl.lost == set()
-
-
-@WITH_AND_WITHOUT_PACING
-def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog, pace):
-    crawl = simulate(lambda crawl, *_: 403 if crawl.now > 1 else 200, pace=pace).run(pages(500))
+def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog):
+    crawl = simulate(lambda crawl, *_: 403 if crawl.now > 1 else 200).run(pages(500))
     assert crawl.in_cooldown == set()
     requests_before_ban = 200  # Ten exits send about half as many in that first second.
-    most_per_second = 1.5 if pace else 1
+    most_per_second = 1.5
     assert crawl.requests.total() < requests_before_ban + most_per_second * crawl.now
     assert "check your headers, cookies and login" in caplog.text
 
 
-@pytest.mark.parametrize(
-    ("refusal", "pace"), [(403, True), (403, False), (503, True), (429, True), ((503, "5"), True), ((503, "5"), False)]
-)
+@pytest.mark.parametrize("refusal", [403, 503, 429, (503, "5")])
 @pytest.mark.parametrize(
     ("seconds", "workers", "count"), [(0.3, 1, 300), (20, 1, 300), (0.3, 10, 1000), (20, 10, 1000)]
 )
-def test_outages_rest_no_exit_and_lose_no_page(simulate, refusal, pace, seconds, workers, count):
+def test_outages_rest_no_exit_and_lose_no_page(simulate, refusal, seconds, workers, count):
     """The site has three outages of `seconds` each, and works for a few seconds between them."""
     starts = (2, 5 + seconds, 9 + 2 * seconds)
 
@@ -330,7 +301,7 @@ def test_outages_rest_no_exit_and_lose_no_page(simulate, refusal, pace, seconds,
         is_down = any(0 < crawl.now - start < seconds for start in starts)
         return refusal if is_down else 200
 
-    crawl = simulate(site, pace=pace).run(pages(count), workers)
+    crawl = simulate(site).run(pages(count), workers)
     assert crawl.in_cooldown == set()
     assert crawl.lost == set()
 
@@ -351,12 +322,6 @@ def test_twenty_pages_that_refuse_everybody_rest_one_exit_at_most(simulate, refu
     crawl = simulate(lambda _, exit, path: refusal if "bad" in path else 200, exits).run(paths, workers=20)
     assert len(crawl.in_cooldown) <= 1
     assert crawl.lost == set(pages(20, "bad"))
-
-
-def test_without_pacing_the_first_pages_rest_one_exit_at_most(simulate):
-    """No page has worked yet, so nothing can confirm a ban. Only one exit may be reported without proof."""
-    crawl = simulate(lambda _, exit, path: 429 if "bad" in path else 200, pace=False)
-    assert len(crawl.run(pages(20, "bad") + pages(100), workers=20).in_cooldown) == 1
 
 
 def test_a_page_that_asks_everybody_to_slow_down_is_reported_once_and_given_up(simulate):

@@ -53,12 +53,11 @@ class Options(TypedDict, total=False):
     rule: Callable[[Any], Any] | None
     banned_status: Collection[int]
     rate_limited_status: Collection[int]
-    known_blocks: bool | None
-    raise_refused: bool | None
+    known_blocks: bool
+    raise_refused: bool
     retries: int
     max_leases: int
     requests_per_proxy: int | None
-    pace: bool
     rotate: bool | None
     wait: float | None
     deadline: float | None
@@ -87,12 +86,11 @@ class Adapter(Attempts[Request, Response, Transport]):
         rule: Callable[[Response], Any] | None = None,
         banned_status: Collection[int] | None = None,
         rate_limited_status: Collection[int] | None = None,
-        known_blocks: bool | None = None,
-        raise_refused: bool | None = None,
+        known_blocks: bool = True,
+        raise_refused: bool = True,
         retries: int = 5,
         max_leases: int | None = None,
         requests_per_proxy: int | None = None,
-        pace: bool = True,
         rotate: bool | None = None,
         wait: float | None = None,
         deadline: float | None = None,
@@ -104,10 +102,9 @@ class Adapter(Attempts[Request, Response, Transport]):
         codes = StatusCodes.of(
             _status_codes("banned_status", banned_status),
             _status_codes("rate_limited_status", rate_limited_status),
-            paces=switch("pace", pace),
-            known_blocks=None if known_blocks is None else switch("known_blocks", known_blocks),
+            known_blocks=switch("known_blocks", known_blocks),
         )
-        self._raise_refused = None if raise_refused is None else switch("raise_refused", raise_refused)
+        self._raise_refused = switch("raise_refused", raise_refused)
         retries = at_least(0, "retries", retries)
         if requests_per_proxy is not None:
             at_least(1, "requests_per_proxy", requests_per_proxy)
@@ -123,7 +120,7 @@ class Adapter(Attempts[Request, Response, Transport]):
         self._crawls: dict[int, Crawl] = {}
         #: The ID of the process in which `close` has last ended a crawl.
         self._closed_in_process: int | None = None
-        super().__init__(library, rule, codes, retries=retries, pace=pace)
+        super().__init__(library, rule, codes, retries=retries)
 
     async def fetch(
         self,
@@ -142,7 +139,7 @@ class Adapter(Attempts[Request, Response, Transport]):
         """
         crawl = self._crawl()
         with self._raising_url_errors(url, on_give_up):
-            wanted = wanted_for(self._source, urlsplit(url).hostname or "", self._session, self._ttl, self._pace)
+            wanted = wanted_for(self._source, urlsplit(url).hostname or "", self._session, self._ttl)
         page = Page(crawl, wanted, url)
         own_call = Call(request, method, url, can_resend, is_stream)
         # If this call follows a redirect, it goes on with the chain or at least the deadline of the call before.
@@ -204,7 +201,7 @@ class Adapter(Attempts[Request, Response, Transport]):
                 await self._discard(response)
 
         # A page that has failed may end with an exception.
-        raises_page_refused = self._raises_page_refused(outcome)
+        raises_page_refused = self._raise_refused and outcome.is_block_page
         if raises_page_refused or _has_failed_for_good(outcome):
             on_give_up()
         if isinstance(response, Exception):
@@ -242,7 +239,7 @@ class Adapter(Attempts[Request, Response, Transport]):
 
     def _chain_to_continue(self, redirect: Redirect | None, method: str) -> RedirectChain[Call] | None:
         """Returns the chain to which a request after this redirect belongs, or None if it is retried by itself."""
-        if redirect and self._pace and method in SAFE_METHODS:
+        if redirect and method in SAFE_METHODS:
             return redirect.chain
         return None
 
@@ -258,13 +255,6 @@ class Adapter(Attempts[Request, Response, Transport]):
         if isinstance(attempted.response, Exception) or attempted.outcome.result == Result.OK:
             return False
         return not (self._library.shows_one_response or self._library.is_streaming(attempted.response))
-
-    def _raises_page_refused(self, outcome: Outcome) -> bool:
-        """Whether the program gets PageRefused. By default, it does only for bans that it has defined itself."""
-        if outcome.block:
-            return self._raise_refused is True
-        could_pass_for_page = outcome.result != Result.OK and outcome.looks_like_success
-        return could_pass_for_page and self._raise_refused is not False
 
     # --- Leases --------------------------------------------------------------------------------
 
@@ -314,7 +304,7 @@ class Adapter(Attempts[Request, Response, Transport]):
                     patience=self._patience,
                     deadline=self._deadline,
                     is_impatient=self._wait == math.inf and not self._library.has_own_queue,
-                    raise_option=None if self._raise_refused else "raise_refused=True",
+                    raises_refused=self._raise_refused,
                     dialect=self._library.dialect,
                 )
             return self._crawls[os.getpid()]

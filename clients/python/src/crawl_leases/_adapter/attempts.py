@@ -5,7 +5,7 @@ A `Page` is one URL with all attempts to fetch it. For each attempt it yields th
 
 1. `Acquire` is answered with a `Ticket` for one request through a lease.
 2. We send the request, and answer with `Sent`. After a failure, the page may ask for checks, such as a control request,
-   which tests the exit with a page that has worked.
+   which tests the exit.
 3. We answer with `Final`, and the step `Done` says whether another attempt follows.
 
 A hop is a request that follows a redirect, and the jar is the library's store of cookies.
@@ -20,14 +20,14 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from .._page.acquire import Acquire
-from .._page.case import IDEMPOTENT, SAFE_METHODS, Sent
+from .._page.case import IDEMPOTENT, SAFE_METHODS, Address, Sent
 from .._page.deadline import Deadline, running_deadline
 from .._page.page import Page
-from .._page.steps import AnonymousControl, Check, CloseIdleConnections, Control, Cursor, Done, Final, Wait
+from .._page.steps import Check, CloseIdleConnections, Control, Cursor, Done, Final, Wait
 from .._pool import RefusalCookies, Ticket
 from .._responses.outcome import Outcome, Result, StatusCodes
 from .._rule.attempt import SUSPECT_STREAK
-from . import front_page
+from . import control
 from .library import Library, Request, Response, Transport
 from .sending import Sending
 
@@ -62,11 +62,9 @@ class Attempts(Sending[Request, Response, Transport], ABC):
         codes: StatusCodes,
         *,
         retries: int,
-        pace: bool,
     ) -> None:
         super().__init__(library, rule, codes)
         self._retries = retries
-        self._pace = pace
         self._refusal_cookies = RefusalCookies()
 
     @abstractmethod
@@ -80,7 +78,10 @@ class Attempts(Sending[Request, Response, Transport], ABC):
         before a response has come.
         """
         # First step: get a ticket.
-        cursor = Cursor(page.attempt(can_retry=call.can_resend and call.method in IDEMPOTENT))
+        can_retry = call.can_resend and call.method in IDEMPOTENT
+        headers = self._library.request_headers(call.request)
+        sends_login = self._refusal_cookies.sends_login(page.address.hostname, headers)
+        cursor = Cursor(page.attempt(can_retry=can_retry, sends_login=sends_login))
         ticket = await self._acquire(page, cursor.expect(Acquire))
         if ticket is None:
             return None
@@ -114,8 +115,8 @@ class Attempts(Sending[Request, Response, Transport], ABC):
 
                 may_be_ban = page.redirects_to_refusal(call.method, outcome)
                 in_browser = self._library.dialect == "playwright"
-                cursor.answer(Sent(call.request, call.method, outcome, may_repeat, in_browser))
-                await cursor.run_checks(partial(self._check, page, call.url, route, was_redirected=hop is not None))
+                cursor.answer(Sent(call.method, outcome, may_repeat, in_browser))
+                await cursor.run_checks(partial(self._check, page, call, ticket, route, response))
         except BaseException as error:
             # The page will not get to its last step, so each of these three paths must end the ticket itself.
             is_deadline = isinstance(error, TimeoutError) and page.deadline.has_passed
@@ -137,23 +138,15 @@ class Attempts(Sending[Request, Response, Transport], ABC):
             page.tell_of_long_wait()
         self._routes.give_back(route, ticket, has_worked=not (is_refusal or may_be_ban))
         # The sign of a login is read from the program's own request, and not from a hop at which we have resumed.
-        own_request = outgoing if resumed is None else call.request
-        headers = self._library.request_headers(own_request)
+        if is_repeated and resumed is None:
+            headers = self._library.request_headers(outgoing)
         login_sign = self._refusal_cookies.sign_of(
             page.address.hostname, call.method, headers, set_cookie, is_refusal=is_refusal
         )
-        cursor.answer(Final(login_sign, self._control_request_maker(call, hop)))
+        cursor.answer(Final(login_sign))
         done = cursor.expect(Done)
         resumes = hop is not None and self._resumes_at_hop(page, call, outcome)
         return Attempted(ticket, response, done.outcome, done.tries_again, resumed=hop if resumes else None)
-
-    def _control_request_maker(self, call: Call, hop: Request | None) -> Callable[[], Any] | None:
-        """Returns a function that gives the request for a later test of an exit, or None if this one does not suit."""
-        # A control request repeats only the last hop, because the pace would not count a further one.
-        last = call.request if hop is None else hop
-        if not call.can_resend or call.is_stream or self._library.has_lasting_signature(last):
-            return None
-        return lambda: last
 
     def _note_cookies(
         self,
@@ -194,46 +187,43 @@ class Attempts(Sending[Request, Response, Transport], ABC):
             return asyncio.timeout(deadline.shorten())
         return nullcontext()
 
-    async def _check(self, page: Page, url: str, route: str, step: Check, *, was_redirected: bool) -> object:
-        """Carries out a step that looks for the cause of a failure, and returns the answer to it."""
+    async def _check(
+        self, page: Page, call: Call, ticket: Ticket, route: str, failure: Response | Exception, step: Check
+    ) -> object:
+        """Carries out a step that looks for the cause of `failure`, and returns the answer to it."""
         match step:
             case Wait(future):
                 return await self._result(future, page.deadline.shorten())
             case CloseIdleConnections():
                 await self._routes.close_idle()
                 return None
-            case Control(ticket, request):
-                has_turn = await self._result(page.crawl.pool.wait_turn(ticket), page.deadline.shorten())
-                if not has_turn:
-                    return None
-                outgoing = self._library.renew(request)
-                response, outcome = await self._send(page.crawl, ticket, outgoing, url, route)
-                self._note_cookies(page, ticket, request, response, outcome, must_store=True)
-                hop, _ = self._library.last_hop(response) or (outgoing, None)
-                if was_redirected and outcome.result != Result.OK and hop is not outgoing:
-                    # The page and the control request were both redirected to a refusal. From a redirect to the page's
-                    # own address, `read_control` in `_page/paced.py` concludes that both have failed in the same way.
-                    outcome = replace(outcome, redirect=page.address.host_and_path)
-            case AnonymousControl(ticket, request, asks_for_front_page):
-                if asks_for_front_page:
-                    anonymous = self._library.front_page(request)
-                    control_url = front_page.url_of(url)
-                else:
-                    anonymous = self._library.without_login(request)
-                    control_url = page.address.url
-                control_route = self._routes.choose(ticket)
-                response, outcome = await self._send(
-                    page.crawl, ticket, anonymous, control_url, control_route, is_anonymous=True
-                )
+            case Control():
+                route = route if step.ticket is ticket else self._routes.choose(step.ticket)
+                return await self._send_control(page, call, route, failure, step)
+
+    async def _send_control(
+        self, page: Page, call: Call, route: str, failure: Response | Exception, step: Control
+    ) -> Outcome | None:
+        if step.waits_for_turn:
+            has_turn = await self._result(page.crawl.pool.wait_turn(step.ticket), page.deadline.shorten())
+            if not has_turn:
+                return None
+        url = control.url_of(call.url, step.path)
+        request = self._library.control_request(call.request, url)
+        response, outcome = await self._send(page.crawl, step.ticket, request, url, route, is_control=True)
         await self._discard(response)
+        final_url = None if isinstance(failure, Exception) else self._library.final_url(failure)
+        if final_url and outcome.redirect == Address.of(final_url).host_and_path:
+            # The page knows only its first URL, so this tells it that both requests have led to the same failure.
+            return replace(outcome, redirect=page.address.host_and_path)
         return outcome
 
     def _resumes_at_hop(self, page: Page, call: Call, outcome: Outcome) -> bool:
         """Whether the retry begins at the last hop, instead of following all redirects again."""
         # A restart would send the form a second time.
         has_sent_form = call.method not in SAFE_METHODS
-        # If no response came, the proxy may have failed. A paced crawl does not repeat the earlier hops for that.
-        lacks_response = self._pace and outcome.status is None
+        # If no response came, the proxy may have failed. That is no reason to repeat the earlier hops.
+        lacks_response = outcome.status is None
         return page.progress.repeats_hop or has_sent_form or lacks_response
 
     def _may_repeat(self, method: str, response: Response | Exception, outcome: Outcome) -> bool:

@@ -84,10 +84,6 @@ class Library(ABC, Generic[Request, Response, Transport]):
         """Returns what the library would send now, with the jar's cookies and a new signature, unless `send` does."""
         return request
 
-    def has_lasting_signature(self, request: Request) -> bool:
-        """Whether `auth` may have signed it, and `renew` cannot do that again. A site may refuse such a replay."""
-        return False
-
     async def body(self, response: Response) -> bytes | None:
         """Returns the whole decompressed body, which may be a block page, unless the program streams it."""
         return None
@@ -112,13 +108,12 @@ class Library(ABC, Generic[Request, Response, Transport]):
         """Whether the library sends `request` by itself, within the program's call that got `redirect` for `first`."""
         return False
 
-    def without_login(self, request: Request) -> Request:
-        """Returns a copy of a GET or a HEAD that sends no LOGIN_HEADERS, and whose response sets no cookie."""
-        raise NotImplementedError("only a browser needs no such copy")
+    @abstractmethod
+    def control_request(self, request: Request, url: str) -> Request:
+        """Returns a GET of this URL with only the headers that `keeps_header` allows, and no other login.
 
-    def front_page(self, request: Request) -> Request:
-        """Returns `GET /` for the origin of any request. It has no login, stores no cookie and follows no redirect."""
-        raise NotImplementedError("only a browser needs no such request")
+        It stores no cookie, and follows no redirect.
+        """
 
     def replace_request(self, hop: Request, earlier: Request, response: Response) -> None:
         """Called if the library has asked for `hop`, but gets the response to the retry of the `earlier` request."""

@@ -45,12 +45,12 @@ class Sending(Generic[Request, Response, Transport]):
         route_name: str,
         *,
         has_body: bool = True,
-        is_anonymous: bool = False,
+        is_control: bool = False,
     ) -> tuple[Response | Exception, Outcome]:
         """Sends one request through the ticket's exit. Returns the response or the error, and its outcome.
 
-        Without `has_body`, the program streams the body, so neither we nor the rule read it. `is_anonymous` marks a
-        control request without a login. A network error after the page's deadline is raised as a `TimeoutError`.
+        Without `has_body`, the program streams the body, so neither we nor the rule read it. A network error after
+        the page's deadline is raised as a `TimeoutError`.
         """
         route, unused = self._routes.enter(route_name, ticket, crawl.hosts)
         response: Response | Exception
@@ -77,8 +77,8 @@ class Sending(Generic[Request, Response, Transport]):
             return response, self.codes.read_error(NetworkError(response), ticket.exit)
         try:
             ruling = None
-            # The user's rule may not expect the front page, or a login form in place of its data.
-            with suppress(Exception) if is_anonymous else nullcontext():
+            # The user's rule may not expect the front page.
+            with suppress(Exception) if is_control else nullcontext():
                 ruling = await self._apply_rule(response) if has_body else None
             status, headers = self._library.head(response)
             final_url = self._library.final_url(response)

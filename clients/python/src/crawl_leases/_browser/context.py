@@ -50,13 +50,13 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
             raise ConfigurationError(f"leave out {name}, because {REFUSED_OPTIONS[name]}")
         self._context_options = {name: it for name, it in arguments.items() if name not in Options.__annotations__}
         given = {name: it for name, it in arguments.items() if name in Options.__annotations__}
-        options = {"raise_refused": True, "requests_per_proxy": MAX_PACED, **given}
+        options = {"requests_per_proxy": MAX_PACED, **given}
         named_session = session_name(options.get("session"))
         options["session"] = named_session or f"browser-{uuid.uuid4()}"
         #: Whether it may change its exit freely. That is so until its first page, unless the user has named a session.
         self._may_change_exit = not named_session
         #: Whether a challenge that the browser does not pass is retried like other blocks, because nobody wants it.
-        self._retries_challenges = not named_session and bool(options["raise_refused"])
+        self._retries_challenges = not named_session and bool(options.get("raise_refused", True))
         self._relay = Relay(self._wanted_for_relay, self._crawl, lambda: self._loading_tabs > 0)
         library_class = BlockingBrowser if blocks else Browser
         library = library_class(self._relay.failures, has_rule=options.get("rule") is not None)
@@ -202,4 +202,4 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         return response, outcome
 
     def _wanted_for_relay(self, host: str) -> Wanted:
-        return wanted_for(self._source, host, self._session, self._ttl, self._pace)
+        return wanted_for(self._source, host, self._session, self._ttl)

@@ -146,11 +146,8 @@ class CurlLibrary(Library[Request, Response, T]):
     def renew(self, request: Request) -> Request:
         return request.renew()
 
-    def without_login(self, request: Request) -> Request:
-        return request.without_login()
-
-    def front_page(self, request: Request) -> Request:
-        return request.front_page()
+    def control_request(self, request: Request, url: str) -> Request:
+        return request.control_request(url)
 
     def replace_request(self, hop: Request, earlier: Request, response: Response) -> None:
         vars(hop).update(vars(earlier))

@@ -17,9 +17,8 @@ from curl_cffi.requests.exceptions import InvalidSchema, InvalidURL, TooManyRedi
 from curl_cffi.requests.session import BaseSession
 from curl_cffi.requests.utils import update_url_params
 
-from .._adapter import front_page
+from .._adapter import control
 from .._adapter.uploads import position_in
-from .._pool import LOGIN_HEADERS
 from ..errors import ConfigurationError
 
 #: The attributes that hold a session's settings. Its connections are in other attributes.
@@ -38,6 +37,11 @@ UNSUPPORTED = {
     "content_callback": "it would also get the pages of refused attempts. Use stream=True",
 }
 UNSUPPORTED_OPTIONS = (CurlOpt.PROXY, CurlOpt.NOPROXY, CurlOpt.UNIX_SOCKET_PATH, CurlOpt.FOLLOWLOCATION)
+#: The options of curl that can show a login.
+LOGIN_OPTIONS = (
+    *(CurlOpt.USERPWD, CurlOpt.USERNAME, CurlOpt.PASSWORD, CurlOpt.XOAUTH2_BEARER, CurlOpt.AWS_SIGV4, CurlOpt.NETRC),
+    *(CurlOpt.COOKIE, CurlOpt.COOKIEFILE, CurlOpt.HTTPHEADER, CurlOpt.REFERER, CurlOpt.SSLCERT),
+)
 
 
 def check_arguments(arguments: Mapping[str, Any]) -> None:
@@ -218,19 +222,18 @@ class Request:
             return
         hop.arguments["auth"] = unquote(url.username), unquote(url.password or "")
 
-    def without_login(self) -> Self:
-        """Returns a copy without cookies and without `auth`."""
-        settings = self.settings | {"headers": Headers(), "cookies": Cookies(), "auth": None}
-        anonymous = replace(self, settings=settings, arguments=self.arguments | {"headers": self.headers})
-        anonymous._remove(arguments=("auth", "cookies"), headers=LOGIN_HEADERS)
-        return anonymous
-
-    def front_page(self) -> Self:
-        """Returns a GET for the site's front page, without a login or a body."""
-        front = replace(self.without_login(), method="GET", url=front_page.url_of(self.url), position=None, history=())
-        page_headers = tuple(name for name in front.arguments["headers"] if not front_page.keeps_header(name))
-        front._remove(arguments=(*BODY_ARGUMENTS, "stream"), headers=page_headers)
-        return front
+    def control_request(self, url: str) -> Self:
+        """Returns a GET of this URL without a login or a body."""
+        settings: dict[str, Any] = self.settings | {
+            "headers": Headers(),
+            "cookies": Cookies(),
+            "auth": None,
+            "cert": None,
+        }
+        settings["curl_options"] = {key: it for key, it in settings["curl_options"].items() if key not in LOGIN_OPTIONS}
+        headers = {name: value for name, value in self.headers.items() if control.keeps_header(name)}
+        arguments = self.arguments | dict.fromkeys((*BODY_ARGUMENTS, "auth", "cookies", "cert", "referer", "stream"))
+        return type(self)("GET", url, settings, arguments | {"headers": Headers(headers), "allow_redirects": False})
 
     def _remove(self, arguments: tuple[str, ...], headers: tuple[str, ...]) -> None:
         self.arguments |= dict.fromkeys(arguments)

@@ -133,14 +133,14 @@ def whole_seconds(name: str, seconds: float) -> int:
 
 
 @lru_cache(1000)
-def wanted_for(source: Source, site: str, session: str | None, ttl: int, pace: bool = False) -> Wanted:
+def wanted_for(source: Source, site: str, session: str | None, ttl: int) -> Wanted:
     """Returns the lease that an adapter needs for a request to this host or domain."""
     if not site:
         message = "spec.target needs the host of the URL, which has none: begin it like https://example.com/"
         raise ApiError(422, "Invalid", message, fields={"spec.target"})
     pool, labels = split_source(source)
     target = f"[{site}]" if ":" in site else site  # An IPv6 address needs brackets.
-    return Wanted(pool, target, labels, ("http", "https"), ttl, wait=60, name=None, session=session, pace=pace)
+    return Wanted(pool, target, labels, ("http", "https"), ttl, wait=60, name=None, session=session, pace=True)
 
 
 def at_least(minimum: int, name: str, value: int) -> int:

@@ -73,12 +73,11 @@ class BlockNews:
         host: str | None,
         name: str,
         situation: str,
-        raise_option: str | None,
         *,
         in_browser: bool,
         only_proxy: str | None = None,
     ) -> None:
-        """Logs each warning only once. `raise_option` is the setting that would keep block pages from the program.
+        """Logs each warning only once.
 
         `only_proxy` is set if no other exit was tried. The warning then comes again when others have the block too.
         """
@@ -93,8 +92,7 @@ class BlockNews:
             advice = f"If the block stays, {advice[0].lower()}{advice[1:]}"
         if only_proxy:
             situation = situation.replace(EVERY_EXIT, f"through {only_proxy}, the only exit that was tried")
-        hint = f" To get PageRefused instead of the block page, set {raise_option}." if raise_option else ""
-        log.warning("%s answers with %s (%s) %s. %s%s", host, title, name, situation, advice, hint)
+        log.warning("%s answers with %s (%s) %s. %s", host, title, name, situation, advice)
 
     def warn_of_retries(self, host: str, name: str, status: int | None, banned_status_option: str) -> None:
         """Says once how a crawl that keeps its exit can get this challenge without any further request."""

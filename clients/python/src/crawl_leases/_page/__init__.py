@@ -10,5 +10,5 @@ Begin with `Page.attempt` in page.py, which yields these steps:
 4. `Confirm` takes the final response, which other middlewares of Scrapy may have changed.
 
 Then a `Judge` asks the rule for failures who is at fault, and tells the pool and the log. The attempt ends with `Done`,
-which says whether another one follows. `pace=False` has a judge of its own.
+which says whether another one follows.
 """

@@ -69,7 +69,7 @@ class Acquire:
     @property
     def is_held_back(self) -> bool:
         """Whether it waits for a backoff, the circuit breaker or the pace, and not for a proxy."""
-        return self._is_delayed or self._memory.record.is_slowed_down or self._crawl.pool.is_held_back(self.wanted)
+        return self._is_delayed or self._crawl.pool.is_held_back(self.wanted)
 
     def take_turn(self) -> float:
         """Returns 0 if the page may ask the pool now, and otherwise the seconds that it has to wait.
@@ -80,7 +80,7 @@ class Acquire:
         delay = max(0.0, self._progress.waits_until - now)
         if not (delay or self.is_fallback):
             with self._crawl.lock:
-                delay = self._memory.host.take_turn(now) or self._memory.record.take_turn(now)
+                delay = self._memory.host.take_turn(now)
         self._is_delayed = delay > 0
         return delay
 
@@ -90,26 +90,18 @@ class Acquire:
     def _tried(self) -> Tried | None:
         """Returns the exits that this attempt should avoid or prefer, or None if any will do."""
         progress = self._progress
-        record = self._memory.record
         if self.is_fallback:
             return self._fallback.tried(progress.failed_at)
-        may_avoid_exits = progress.failures or progress.avoided_exits or record.suspects
-        if progress.takes_any_exit or not may_avoid_exits:
+        exits = {failure.ticket.exit.name for failure in progress.failures} | progress.avoided_exits
+        if progress.takes_any_exit or not exits:
             return None
-        last_failures = {failure.ticket.exit.name: failure for failure in progress.failures}
-        exits = {name for name, failure in last_failures.items() if not failure.clears_exit} | progress.avoided_exits
-        with self._crawl.lock:
-            exits |= record.exits_to_avoid(monotonic())
         preferred = self._redirected.exit.name if self._redirected and progress.repeats_hop else None
-        if not (exits or preferred):
-            return None
         with_error = {
             failure.ticket.exit.name
             for failure in progress.failures
             if failure.outcome.result == Result.ERROR and not failure.outcome.is_from_site
         }
-        may_stay = all(failure.ticket.is_paced for failure in progress.failures)
-        return Tried(exits, with_error, progress.failed_at, progress.not_before, may_stay, preferred)
+        return Tried(exits, with_error, progress.failed_at, may_stay=True, preferred_exit=preferred)
 
 
 class _LongWait:

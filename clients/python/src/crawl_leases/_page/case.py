@@ -1,7 +1,7 @@
 """The immutable values that a page passes to its judge, and those that it gets back.
 
 A page is one URL with all attempts to fetch it, and the judge decides what follows each attempt. It gets a `Case` and
-returns a `Ruling`. A control request repeats a page that has worked, to test an exit. A comparison sends the same
+returns a `Ruling`. A control request tests an exit with the front page. A comparison sends the same
 request through other exits. A `Ticket` is the right to send one request through a lease.
 
 `kind_of` and `attempt_of` translate a case for the rule for failures in `_rule`, which says who is at fault.
@@ -10,7 +10,7 @@ request through other exits. A `Ticket` is the right to send one request through
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from .._lease.wanted import Wanted
@@ -45,16 +45,10 @@ class Address(NamedTuple):
         shown = url if server == parts.netloc else parts._replace(netloc=server).geturl()
         return cls(shown, hostname, f"{parts.scheme}://{server.lower()}", hostname + path, path == "/robots.txt")
 
-    @property
-    def section(self) -> str:
-        """The host and the first part of the path."""
-        return "/".join(self.host_and_path.split("/")[:2])
-
 
 class Sent(NamedTuple):
     """What the adapter knows about a request that it has sent."""
 
-    request: Any
     method: str
     outcome: Outcome
     #: Whether the request is safe to send again, and the user allows retries.
@@ -69,8 +63,7 @@ class FailedAttempt:
     #: The result of its control request, if one was sent.
     control: Result | None
     at: float
-    #: Without pacing, a good control request makes the exit as good as a new one, so the page needs no further lease.
-    clears_exit: bool = False
+    in_browser: bool = False
 
 
 class Progress(NamedTuple):
@@ -84,8 +77,6 @@ class Progress(NamedTuple):
     avoided_exits: frozenset[str] = frozenset()
     #: Before this time, the page makes no attempt.
     waits_until: float = 0.0
-    #: Before this time, it does not return to an exit that it has already tried.
-    not_before: float = 0.0
     #: Whether its retry should come before new pages, because an exit gets more requests until it has decided.
     is_urgent: bool = False
     #: Whether its next attempt does not wait for an exit that it has not tried.
@@ -114,22 +105,17 @@ class Case(NamedTuple):
     redirects_to_refusal: bool
     #: Whether its challenge is retried although the crawl keeps the exit.
     retries_challenge: bool = False
-    #: Whether it has needed a control request that the library could not send.
+    #: Whether it has needed a control request that could not be sent, or has proved nothing.
     lacks_control: bool = False
     #: Whether a comparison has shown that the crawl should move.
     has_better_exit: bool = False
 
     @property
-    def control_key(self) -> object:
-        """Pages with the same value can serve as control requests for each other."""
-        return self.wanted.source, self.wanted.session, self.address.hostname
-
-    @property
     def has_control_page(self) -> bool:
-        return not self.lacks_control and self.crawl.good_pages.has_any(self.control_key)
+        return not self.lacks_control and self.memory.has_served_get
 
     def failure(self, control: Outcome | None, at: float) -> FailedAttempt:
-        return FailedAttempt(self.ticket, self.outcome, control.result if control else None, at)
+        return FailedAttempt(self.ticket, self.outcome, control.result if control else None, at, self.sent.in_browser)
 
 
 class Ruling(NamedTuple):
@@ -142,8 +128,6 @@ class Ruling(NamedTuple):
     #: Whether the page tries the fallback pools first. It does so even if its own pool gets no further attempt.
     falls_back: bool = False
     returns_challenge: bool = False
-    #: Whether a success has cleared an exit that was suspected of a ban.
-    clears_suspect: bool = False
     #: If this is set, the lease moves to another exit, and sends this report on the one that it leaves.
     parting_report: Mapping[str, object] | None = None
     #: Whether the lease is released, so that other hosts can get its slot.
@@ -224,5 +208,4 @@ def _may_be_answered(case: Case, outcome: Outcome) -> bool:
     if keeps_exit and not case.retries_challenge:
         # For other challenges, the login counts those that the program ignores.
         return ticket.has_login and outcome.is_refusing_challenge
-    gets_response = case.crawl.raise_option is not None
-    return gets_response and not (case.address.is_robots_txt or ticket.has_login_elsewhere)
+    return not (case.crawl.raises_refused or case.address.is_robots_txt or ticket.has_login_elsewhere)

@@ -4,18 +4,16 @@ This concerns only a crawl that keeps its exit for a session or a login. We test
 exit is challenged, the challenge is a refusal like any other. If other exits get it too, the program gets it, and can
 answer it through its own exit. The forwarder does the same in fleet/turns/challenge.rs.
 
-The test asks for a page that has worked, so a challenge on a single path counts as a forbidden page.
+The test is a control request, so a challenge on a single path counts as a forbidden page.
 
 `Page` calls these functions. A `Case` is the attempt that got the challenge, and its `ticket` describes the lease that
 it used. `Steps` is a generator that asks the HTTP library's adapter to send the requests of the test.
 """
 
-from typing import Any
-
 from .._responses.outcome import Result
 from .._rule.attempt import SUSPECT_STREAK
-from .case import SAFE_METHODS, Case
-from .comparison import ExitAnswer, anonymous, ask_other_exits
+from .case import Case
+from .comparison import ask_other_exits, is_served, request_for
 from .steps import Steps
 
 
@@ -26,12 +24,12 @@ def is_retried(case: Case, host: str | None) -> Steps[bool]:
         return False
     if case.wanted.session is None and not ticket.has_login:
         return False  # The crawl keeps no exit, so the rule for failures retries the challenge anyway.
-    raises_for_blocks = case.crawl.raise_option is None
-    if ticket.has_login and raises_for_blocks and not ticket.has_posted:
+    if ticket.has_login and case.crawl.raises_refused and not ticket.has_posted:
         return True  # The program would get an exception, and has no login to lose.
-    if (request := _test_request(case)) is None:
-        return True
-    all_answers = yield from ask_other_exits(case, anonymous(request), host, _is_good, ticket.exit.next_pools)
+    if not (case.has_control_page or ticket.standing.has_worked):
+        return True  # Before its first success, a crawl has no login to lose, and searches for an exit.
+    test = request_for(case.memory.host.controls.page)
+    all_answers = yield from ask_other_exits(case, test, host, is_served, ticket.exit.next_pools)
     answers = [answer.outcome for answer in all_answers if answer.outcome.has_passed_proxy]
     if not answers:
         # No test has reached the site, so the page is retried until it has failed SUSPECT_STREAK times.
@@ -44,19 +42,5 @@ def is_ignored_by_program(case: Case) -> bool:
     is_for_program = case.sent.in_browser or not case.outcome.is_refusing_challenge
     if not (is_for_program and case.ticket.has_login):
         return False
-    keeps_exit = case.crawl.pool.feedback.count_challenge(case.ticket, is_raised=case.crawl.raise_option is None)
+    keeps_exit = case.crawl.pool.feedback.count_challenge(case.ticket, is_raised=case.crawl.raises_refused)
     return not keeps_exit
-
-
-def _test_request(case: Case) -> Any:
-    """Returns the request for the test, or None. It prefers a page that has worked, as a link may work only once."""
-    with case.crawl.lock:
-        control = case.crawl.good_pages.most_similar(case.control_key, case.address.url)
-    if control is not None:
-        return control.request()
-    # Before its first success, a crawl has no login to lose, and searches for an exit as it does after a 403.
-    return case.sent.request if case.ticket.standing.has_worked and case.sent.method in SAFE_METHODS else None
-
-
-def _is_good(answer: ExitAnswer) -> bool:
-    return answer.outcome.result == Result.OK

@@ -1,23 +1,20 @@
 """Compares the exit of a crawl with others, to find out whether a move would help.
 
-The crawl stays where it is meanwhile, because moving it would cost its login. The requests leave out cookies and
-`Authorization`, but not a login in another header, in the URL or in Crawlee's `impit` arguments. The other exits come
-first, so that the end of an outage cannot make them look better.
-
-Without a page that has worked, the front page comes before the one that has failed, which may be a link that works
-only once.
+The crawl stays where it is meanwhile, because moving it would cost its login. The tests are control requests, for the
+front page and then for a missing page. The other exits come first, so that the end of an outage cannot make them look
+better.
 
 These functions are generators that yield the steps of steps.py. A `Case` is the attempt that has failed, and a `Ticket`
 is the right to send one request through a lease. `Page` calls `finds_better_exit` after a streak of failures.
 """
 
 import logging
-import math
+import uuid
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from time import monotonic
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from .. import _background
@@ -27,12 +24,13 @@ from .._pool import HANDOVER_SECONDS, Pool, Ticket, Tried
 from .._responses.outcome import Outcome, Result
 from .._responses.tunnel import CONTROL_SECONDS, control_connect
 from .._rule.attempt import Attempt, Kind
+from .._rule.controls import ControlPage
 from .._rule.moves import does_better
 from ..errors import LeaseError
 from . import news
-from .case import SAFE_METHODS, Case, attempt_of, kind_of
+from .case import Case, attempt_of, kind_of
 from .deadline import Deadline
-from .steps import AnonymousControl, Steps, Wait
+from .steps import Control, Steps, Wait
 
 log = logging.getLogger("crawl_leases")
 
@@ -42,12 +40,8 @@ TESTED_EXITS = 5
 WAIT_FOR_EXIT = 5.0
 
 
-class Test(NamedTuple):
-    """A request that can be sent through any exit."""
-
-    send: Callable[[Ticket], Steps[Outcome]]
-    #: Whether an exit at which it works is certainly not banned.
-    is_conclusive: bool = True
+#: Sends a request through the exit of any ticket.
+Test = Callable[[Ticket], Steps[Outcome]]
 
 
 class ExitAnswer(NamedTuple):
@@ -64,7 +58,8 @@ def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps
         failure = attempt_of(case, case.outcome)
     pool.feedback.note_comparison(case.ticket, case.ended)
     answers: list[ExitAnswer] = []
-    for test in _choose_tests(case, deadline):
+    tests = _tunnel_tests(case, deadline) if case.sent.in_browser else list(map(request_for, ControlPage))
+    for test in tests:
         answers = yield from ask_other_exits(case, test, host, partial(_ends_search, failure))
         if answers and does_better(answers[-1].attempt, failure):
             has_turn = yield Wait(pool.wait_turn(case.ticket, lambda: deadline.has_passed or pool.is_closed))
@@ -73,7 +68,7 @@ def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps
             own = yield from _ask(case, test, case.ticket)
             if does_better(answers[-1].attempt, own.attempt):
                 return True
-            if test.is_conclusive:
+            if test is tests[-1]:
                 return False
         elif not any(answer.attempt.kind in (Kind.OK, Kind.FORBIDDEN) for answer in answers):
             break  # The site is down, so another request would show no more.
@@ -99,26 +94,21 @@ def _is_given_up_by_server(case: Case, answers: list[ExitAnswer]) -> Steps[bool]
 # --- The requests ------------------------------------------------------------------------------
 
 
-def anonymous(request: Any, *, asks_for_front_page: bool = False) -> Test:
-    """Returns a test that sends this request, or one for its front page, without cookies and login."""
+def path_of(page: ControlPage) -> str:
+    """A missing page has a new path each time, so that no cache answers for the site."""
+    return "/" if page is ControlPage.FRONT else f"/{uuid.uuid4().hex}"
 
+
+def request_for(page: ControlPage) -> Test:
     def send(ticket: Ticket) -> Steps[Outcome]:
-        outcome: Outcome = yield AnonymousControl(ticket, request, asks_for_front_page)
-        return outcome
+        outcome: Outcome | None = yield Control(ticket, path_of(page))
+        return outcome or Outcome(Result.ERROR)
 
-    return Test(send, is_conclusive=not asks_for_front_page)
+    return send
 
 
-def _choose_tests(case: Case, deadline: Deadline) -> list[Test]:
-    """Returns the tests in order. The failed page comes last, because it may be a link that works only once."""
-    if case.sent.in_browser:
-        return _tunnel_tests(case, deadline)
-    front_page = anonymous(case.sent.request, asks_for_front_page=True)
-    with case.crawl.lock:
-        good_page = case.crawl.good_pages.most_similar(case.control_key, case.address.url)
-    if good_page is not None:
-        return [anonymous(good_page.request()), front_page]
-    return [front_page, anonymous(case.sent.request)] if case.sent.method in SAFE_METHODS else [front_page]
+def is_served(answer: ExitAnswer) -> bool:
+    return answer.outcome.result == Result.OK
 
 
 def _tunnel_tests(case: Case, deadline: Deadline) -> list[Test]:
@@ -135,12 +125,12 @@ def _tunnel_tests(case: Case, deadline: Deadline) -> list[Test]:
     url = urlsplit(case.address.origin)
     site = url.netloc if url.port else f"{url.netloc}:443"
     target = site if url.scheme == "https" else case.ticket.exit.probe_target
-    return [Test(partial(connect, target))] if target and case.outcome.result == Result.ERROR else []
+    return [partial(connect, target)] if target and case.outcome.result == Result.ERROR else []
 
 
 def _ask(case: Case, test: Test, ticket: Ticket) -> Steps[ExitAnswer]:
     """Runs the test through one exit, and counts it."""
-    outcome = yield from test.send(ticket)
+    outcome = yield from test(ticket)
     case.crawl.pool.reports.count(ticket, **{outcome.counted_as: 1})
     news.note_test(case, ticket, outcome)
     log.debug("a test for %s through %s got: %s", case.address.url, ticket.exit.label, outcome.answer or outcome.result)
@@ -195,7 +185,7 @@ def _acquire_other(pool: Pool, wanted: Wanted, held: list[Ticket], host: str | N
         # Even a full pool may have an exit in a moment, because the last test is still releasing its own.
         return monotonic() > now + (HANDOVER_SECONDS if pool.obstacle(wanted) else WAIT_FOR_EXIT)
 
-    avoided = Tried({it.exit.name for it in held}, with_error=(), at=now, not_before=math.inf)
+    avoided = Tried({it.exit.name for it in held}, with_error=(), at=now, needs_new_exit=True)
     acquiring = pool.acquire(wanted, avoided, gives_up, host)
     try:
         ticket: Ticket | None = yield Wait(acquiring)

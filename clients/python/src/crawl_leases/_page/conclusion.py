@@ -1,7 +1,7 @@
 """The steps that end an attempt: they get the ruling on it, carry that out, and count its requests.
 
 A `Case` is the attempt, and a `Ruling` is what a `Judge` has decided about it. `control` is the outcome of its control
-request, which has tested the exit with a page that has worked, or None if there was none.
+request, which has tested the exit or None if there was none.
 
 `Page._decide` calls the public functions in the order of this file, and all but the last with the lock of the crawl.
 """
@@ -15,39 +15,28 @@ from .case import SAFE_METHODS, Case, Ruling
 from .examination import Examined
 from .fallback import Fallback
 from .judge import Judge
-from .known_pages import GoodPage
 from .steps import Final
 
 
-def read_outcomes(examined: Examined, judge: Judge) -> tuple[Case, Outcome | None]:
+def read_outcomes(examined: Examined) -> tuple[Case, Outcome | None]:
     """Tells of a block page. Returns the case and the control request as they count from here on."""
     case = examined.case
     if case.outcome.block:
         news.report_block(case, case.outcome.block)
-    if examined.control is None or examined.control_page is None:
-        return case, examined.control
-    return _read_control(case, judge, examined.control_page, examined.control)
-
-
-def _read_control(case: Case, judge: Judge, page: GoodPage, control: Outcome) -> tuple[Case, Outcome]:
-    """Returns the case and the control request, each corrected by what the two show together."""
+    control = examined.control
+    if control is None:
+        return case, None
     if case.redirects_to_refusal and control.redirect == case.outcome.redirect:
-        # A page that has worked is now redirected to the same refusal, so this redirect is how the site bans.
         case.memory.warn(
             'the site refuses with a redirect to %s. If a rule returns "Banned" for this Location, no request '
             "follows it",
             control.redirect,
         )
-        control = replace(case.outcome, result=Result.BANNED)
         case = case._replace(outcome=control)
-    else:
-        control = judge.read_control(case, control)
     if case.outcome.is_proxy_at_fault and control.result == Result.OK:
         # The proxy works, so the error that looked like its own has come from the site.
         status = case.outcome.status
         case = case._replace(outcome=Outcome(Result.ERROR, status, is_from_site=True, answer=f"status {status}"))
-    if case.outcome.result != Result.OK and control.result in judge.distrusted:
-        case.crawl.good_pages.distrust(case.control_key, page)
     return case, control
 
 
@@ -59,33 +48,30 @@ def count_refusals(case: Case, control: Outcome | None) -> None:
 
 def rule_in_own_pool(case: Case, judge: Judge, final: Final, control: Outcome | None, fallback: Fallback) -> Ruling:
     """Returns the judge's ruling on an attempt outside the fallback pools, and leaves the exit if it says so."""
-    if final.repeat is not None and _can_serve_as_control(case):
-        case.crawl.good_pages.add(case.control_key, GoodPage(case.address.url, final.repeat))
+    if case.outcome.result == Result.OK and _is_page_of_get(case):
+        case.memory.note_page_of_get()
     last = control or case.outcome  # The latest response through this exit.
     if case.retries_challenge and not case.progress.failures:
         last = replace(last, is_challenge=False)  # If further pages fail here too, the crawl leaves its exit.
-    case.crawl.pool.feedback.update_login(case.ticket, last, final.sign, has_page=case.memory.host.has_served_page)
+    case.crawl.pool.feedback.update_login(
+        case.ticket, case.sent.method, last, final.sign, has_page=case.memory.host.has_served_page
+    )
     if case.outcome.result == Result.OK:
         news.look_for_unknown_block(case)
         ruling = judge.succeed(case)
     else:
         if last.result == Result.OK:
             news.note_working_pool(case)
-        fallback_offer = fallback.note_failure(case)
-        ruling = judge.fail(case, control, fallback_offer)
+        has_fallback = fallback.note_failure(case)
+        ruling = judge.fail(case, control, has_fallback=has_fallback)
         if ruling.falls_back:
             ruling = fallback.start(ruling)
     _move_on(case, ruling)
     return ruling
 
 
-def _can_serve_as_control(case: Case) -> bool:
-    if case.outcome.status != 200 or case.outcome.result != Result.OK:
-        return False
-    if case.sent.method not in SAFE_METHODS or case.address.is_robots_txt:
-        return False
-    # A page that was refused to the user who has logged in shows only the login form through another exit.
-    return not any(failure.ticket.has_login for failure in case.progress.failures)
+def _is_page_of_get(case: Case) -> bool:
+    return case.outcome.status == 200 and case.sent.method in SAFE_METHODS and not case.address.is_robots_txt
 
 
 def _move_on(case: Case, ruling: Ruling) -> None:
@@ -102,15 +88,15 @@ def _move_on(case: Case, ruling: Ruling) -> None:
         pool.release(case.ticket)
 
 
-def count_for_log(case: Case, judge: Judge, ruling: Ruling, control: Outcome | None, *, is_fallback: bool) -> None:
+def count_for_log(case: Case, ruling: Ruling, control: Outcome | None, *, is_fallback: bool) -> None:
     """Counts the attempt and its control request for the summaries in the log."""
-    if not judge.counts_as_page(case.outcome):
+    if case.outcome.result != Result.OK:
         # The program may answer a challenge, so that page is not lost.
         is_last = not (ruling.tries_again or ruling.returns_challenge)
         news.count_failure(case, case.outcome, is_retry=is_fallback or bool(case.progress.failures), is_last=is_last)
     elif not case.redirects_to_refusal:  # Only the end of such a redirect shows whether the site serves this exit.
         news.count_success(case, case.outcome, is_page=True)
-    if control is not None and judge.counts_as_page(control):
+    if control is not None and control.result == Result.OK:
         news.count_success(case, control, is_page=False)
     elif control is not None:
         news.count_failure(case, control)

@@ -16,7 +16,10 @@ from .._pool import Pool
 from .._responses.outcome import Verdict
 from .._rule.attempt import DEFAULT_RETRIES, RETRY_DEADLINE
 from .host_memory import HostMemory
-from .known_pages import HOSTS, GoodPages, RefusedPaths
+from .refused_paths import RefusedPaths
+
+#: The hosts that a crawl remembers.
+HOSTS = 1000
 
 
 class Crawl:
@@ -33,7 +36,7 @@ class Crawl:
         patience: float = math.inf,
         deadline: float = math.inf,
         is_impatient: bool = False,
-        raise_option: str | None = None,
+        raises_refused: bool = True,
         dialect: str = "requests",
     ) -> None:
         """`patience` is the time for which the program wants to wait for an exit that the site accepts."""
@@ -51,13 +54,12 @@ class Crawl:
         self.on_verdict = on_verdict
         #: The name by which the user sets the status codes of bans.
         self.banned_status_option = banned_status_option
-        #: The setting that would raise PageRefused for block pages. It is None if the user has turned that on.
-        self.raise_option = raise_option
+        #: Whether the program gets PageRefused in place of a block page.
+        self.raises_refused = raises_refused
         #: The library for which the warning about an unknown block prints a rule.
         self.dialect = dialect
         self.lock = _background.lock()
         self._memories: OrderedDict[object, HostMemory] = OrderedDict()
-        self.good_pages = GoodPages()
         self.refused_paths = RefusedPaths()
 
     @property
@@ -75,9 +77,7 @@ class Crawl:
         self._dead_hosts.setdefault(memory, monotonic())
 
     def memory_of(self, wanted: Wanted, origin: str) -> HostMemory:
-        """Returns what is known about a host. With pacing, each origin has its own record."""
-        place = origin if wanted.pace else wanted.target
-        key = wanted.source, place
+        key = wanted.source, origin
         with self.lock:
             if (memory := self._memories.get(key)) is None:
                 memory = self._memories[key] = HostMemory(self.patience)

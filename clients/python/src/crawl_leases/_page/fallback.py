@@ -14,13 +14,13 @@ from time import monotonic
 from .._lease.pace import Refusal
 from .._pool import Tried
 from .._responses.outcome import Result
-from .._rule.attempt import Attempt, Kind
+from .._rule.attempt import Attempt
 from .._rule.backoff import NO_BACKOFF
 from .._rule.fallback_retries import FallbackRetries
 from . import news
 from .case import Case, FailedAttempt, Ruling, kind_of
 from .host_memory import HostMemory
-from .judge import FallbackOffer, Judge
+from .judge import Judge
 
 log = logging.getLogger("crawl_leases")
 
@@ -40,8 +40,6 @@ class Fallback:
         self._causes: list[FailedAttempt] = []
         #: Whether the page is given up if these pools fail.
         self._is_last = False
-        #: Whether it has tried them before.
-        self._was_tried = False
         #: The page's retries in the present pool. It is None until an attempt has failed there.
         self._retries: FallbackRetries | None = None
         #: The exit of each failed attempt in the present pool.
@@ -52,22 +50,19 @@ class Fallback:
 
     # --- Attempts through the ordinary leases --------------------------------------------------
 
-    def note_failure(self, case: Case) -> FallbackOffer | None:
-        """Records a failure in the page's own pool. Returns an offer for the judge if the page could fall back."""
+    def note_failure(self, case: Case) -> bool:
+        """Records a failure in the page's own pool, and returns whether the page could fall back."""
         exit = case.ticket.exit
         self._causes = [cause for cause in self._causes if cause.ticket.exit.fallback_pools == exit.fallback_pools]
         if exit.next_pools:
             self._causes.append(case.failure(None, monotonic()))
-        if self._causes and self._next_pools() and case.sent.may_repeat:
-            return FallbackOffer(self._is_pool_silent(case), self._was_tried)
-        return None
+        return bool(self._causes and self._next_pools()) and case.sent.may_repeat
 
     def start(self, ruling: Ruling) -> Ruling:
         """Returns the ruling with an immediate attempt in the first fallback pool."""
         self.pools = self._next_pools()
         self._exits = []
         self._is_last = not ruling.tries_again
-        self._was_tried = True
         self._retries = None
         self._waits_since = math.inf
         return ruling._replace(progress=ruling.progress._replace(is_urgent=True, waits_until=0), tries_again=True)
@@ -81,7 +76,7 @@ class Fallback:
     # --- The wait for a lease ------------------------------------------------------------------
 
     def tried(self, failed_at: float) -> Tried | None:
-        return Tried(set(self._exits), (), failed_at, 0) if self._exits else None
+        return Tried(set(self._exits), (), failed_at) if self._exits else None
 
     def has_waited_enough(self, memory: HostMemory) -> bool:
         """Whether to stop waiting for a lease. That is also so if the ordinary leases have moved to this pool."""
@@ -138,9 +133,8 @@ class Fallback:
         if self._retries is None:
             cause = kind_of(self._cause.ticket, self._cause.outcome)
             self._retries = FallbackRetries(case.memory.host.breaker.patience, cause)
-        max_attempts = judge.fallback_attempts(case, is_pool_silent=self._is_pool_silent(case))
-        decision = self._retries.fail(_attempt_of(case, judge), max_attempts)
-        if outcome.is_proxy_at_fault and judge.waits_for_proxies:
+        decision = self._retries.fail(_attempt_of(case), case.memory.host.fallbacks.attempts(now))
+        if outcome.is_proxy_at_fault:
             case.crawl.pool.feedback.set_backoff(ticket, decision.backoff)
             case.memory.warn("%s waits for fallback pool %s: %s", self._hostname, pool, outcome.answer)
         else:
@@ -177,12 +171,11 @@ class Fallback:
         return case.memory.pools.is_silent(self._cause.ticket.exit.pool)
 
 
-def _attempt_of(case: Case, judge: Judge) -> Attempt:
+def _attempt_of(case: Case) -> Attempt:
     """Describes the attempt for the rule for failures. It leaves out logins, because no lease moves for it."""
-    kind = kind_of(case.ticket, case.outcome)
     return Attempt(
         case.ticket.exit.name,
-        Kind.NO_TUNNEL if kind is Kind.PROXY_ERROR and not judge.waits_for_proxies else kind,
+        kind_of(case.ticket, case.outcome),
         case.ticket.started,
         case.ended,
         case.outcome.status,

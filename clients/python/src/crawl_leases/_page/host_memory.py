@@ -8,7 +8,6 @@ from .._blocks.unknown import UnknownBlocks
 from .._lease.pace import MAX_PAUSE
 from .._log.block_news import BlockNews
 from .._rule.host import Host
-from .._rule.site_record import SiteRecord
 
 log = logging.getLogger("crawl_leases")
 
@@ -46,14 +45,17 @@ class HostMemory:
         """`patience` is the user's limit, in seconds, for the wait of a page while the host fails."""
         #: How the host has treated each exit, and its circuit breaker.
         self.host = Host(patience)
-        #: The evidence for bans in a crawl with `pace=False`.
-        self.record = SiteRecord()
+        #: Whether a GET has got a page. Only then are control requests worth sending.
+        self.has_served_get = False
         self.pools = PoolRecord()
         #: The known block pages that the user and the server have been told of.
         self.blocks = BlockNews()
         #: Compares responses, to find block pages that are not in our table.
         self.unknown_blocks = UnknownBlocks()
         self._told_at: dict[str, float] = {}
+
+    def note_page_of_get(self) -> None:
+        self.has_served_get = True
 
     def may_tell(self, topic: str, interval: float) -> bool:
         """Returns True at most once in this interval, so that a report or a warning does not come with every page."""

@@ -51,8 +51,7 @@ def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
         is_page=is_wanted_page,
         status=status,
         proxy=ticket.exit.label,
-        # A control request may repeat a page of another origin.
-        origin=address.origin if is_page else None,
+        origin=address.origin,
     )
     if joins_other_login(ticket, case.crawl.pool):
         option = 'meta["lease_account"]' if case.crawl.dialect == "scrapy" else 'session="NAME"'
@@ -71,14 +70,11 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
     if outcome.block:
         advice = advice_for(name, in_browser=case.sent.in_browser)
         block = f"{BLOCKS[name].title} ({name}): {advice[0].lower()}{advice[1:]}"
-    # The program gets an error page that counts as OK, and may retry it.
-    is_error_page = outcome.result == Result.OK
-    kind = Kind.SERVER_ERROR if is_error_page else kind_of(ticket, outcome)
     # The redirect to a block page has already counted as the failure of its page.
-    is_never_lost = is_error_page or outcome.is_block_url or address.is_robots_txt
+    is_never_lost = outcome.is_block_url or address.is_robots_txt
     is_lost = is_last and not is_never_lost
     failure = Failure(
-        kind,
+        kind_of(ticket, outcome),
         ticket.exit.label,
         outcome.answer,
         name,
@@ -186,7 +182,7 @@ def warn_of_block(case: Case, name: str, decision: Decision, *, returns_challeng
     if case.retries_challenge or has_tested_others:
         blocks.warn_of_retries(hostname, name, case.outcome.status, case.crawl.banned_status_option)
     if returns_challenge:
-        blocks.warn(hostname, name, KEPT_EXIT, case.crawl.raise_option, in_browser=in_browser, only_proxy=None)
+        blocks.warn(hostname, name, KEPT_EXIT, in_browser=in_browser, only_proxy=None)
         return False
     if case.retries_challenge and decision.owner is Owner.EXIT:
         return False  # Only this exit is known to be challenged.
@@ -197,5 +193,5 @@ def warn_of_block(case: Case, name: str, decision: Decision, *, returns_challeng
     else:
         return False
     only_proxy = case.ticket.exit.label if is_only_exit(case) else None
-    blocks.warn(hostname, name, situation, case.crawl.raise_option, in_browser=in_browser, only_proxy=only_proxy)
+    blocks.warn(hostname, name, situation, in_browser=in_browser, only_proxy=only_proxy)
     return situation != SOME_PAGES

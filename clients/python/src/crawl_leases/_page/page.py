@@ -2,7 +2,7 @@
 
 The driver is the adapter of an HTTP library, or the middleware for Scrapy. Each attempt gets a `Ticket` for one request
 through a lease. Its result becomes a `Case`, for which a `Judge` returns a `Ruling`. After a failure, a control request
-may first test the exit with a page that has worked. A hop is a page to which a redirect has led.
+may first test the exit. A hop is a page to which a redirect has led.
 
 A generator covers only one attempt. In Scrapy, a retry passes through the scheduler and may never come back, and a
 refused redirect can reopen a page that has ended. So what lasts between attempts is a value, `Progress`.
@@ -27,7 +27,7 @@ from .._responses.tunnel import CONTROL_SECONDS, control_connect
 from .._rule.attempt import is_odd_status
 from .._rule.moves import needs_comparison
 from .._rule.retry import Retries
-from . import challenges, comparison, conclusion, examination, news, overdue
+from . import challenges, comparison, conclusion, control, examination, news, overdue
 from .acquire import Acquire
 from .case import SAFE_METHODS, Address, Case, Progress, Ruling, Sent, attempt_of
 from .crawl import Crawl
@@ -35,9 +35,7 @@ from .deadline import Deadline
 from .examination import Examined
 from .fallback import Fallback
 from .judge import Judge
-from .paced import PacedJudge
-from .steps import CloseIdleConnections, Confirm, Control, Done, Final, Send, Steps, Wait
-from .unpaced import UnpacedJudge
+from .steps import CloseIdleConnections, Confirm, Done, Final, Send, Steps, Wait
 
 log = logging.getLogger("crawl_leases")
 
@@ -54,9 +52,7 @@ class Page:
         self._memory = crawl.memory_of(wanted, self.address.origin)
         #: The host that its requests name to the pacer. It is None if the leases serve only one host.
         self._paced_host = self.address.hostname if by_host else None
-        rule = Retries(crawl.retries, retries, is_robots_txt=self.address.is_robots_txt)
-        self._paced = PacedJudge(rule)
-        self._unpaced = UnpacedJudge(rule)
+        self._judge = Judge(Retries(crawl.retries, retries, is_robots_txt=self.address.is_robots_txt))
         self._fallback = Fallback(self.address.hostname)
         self._was_retried = retries > 0
         #: Whether a redirect has led to this page.
@@ -64,8 +60,10 @@ class Page:
         #: The ticket that got that redirect, or one that the library has followed within the page's last request.
         self._redirected: Ticket | None = None
 
-    def attempt(self, *, can_retry: bool = True) -> Steps[Done]:
+    def attempt(self, *, can_retry: bool = True, sends_login: bool = False) -> Steps[Done]:
         """The steps of its next attempt. A driver that has got the ticket, and cannot go on, calls `abandon`."""
+        if sends_login:
+            self.crawl.pool.note_login(self.wanted)
         ticket: Ticket = yield Acquire(
             self.crawl,
             self._memory,
@@ -76,7 +74,6 @@ class Page:
             self._redirected,
             can_retry,
         )
-        judge = self._judge_for(ticket)
         examined: Examined | None = None
 
         # A driver that can send no test after this request answers None, and gives the response at `Confirm`.
@@ -85,16 +82,16 @@ class Page:
         if sent and sent.outcome.is_login_refused and ticket.exit.has_own_login:
             has_login_ended = yield Wait(self.crawl.pool.has_lost_exit(ticket))
         if sent and not has_login_ended:
-            examined = yield from self._examine(ticket, sent, judge)
+            examined = yield from self._examine(ticket, sent)
 
         final: Final = yield Confirm(sent.outcome if sent else None)
         if sent and has_login_ended:
             return self._end_without_blame(ticket, final.changed or sent)
         if final.changed is not None:
             case = self._open_case(ticket, final.changed)
-            examined = examination.examine_changed(case, judge, examined, is_in_fallback=self.is_in_fallback)
+            examined = examination.examine_changed(case, self._judge, examined, is_in_fallback=self.is_in_fallback)
         assert examined is not None  # A driver answers either `Send` or `Confirm` with what it has sent.
-        return self._decide(examined, judge, final)
+        return self._decide(examined, final)
 
     def _end_without_blame(self, ticket: Ticket, sent: Sent) -> Done:
         """Ends an attempt whose lease had ended unnoticed. The proxy was right to refuse it, so nothing is counted."""
@@ -102,7 +99,7 @@ class Page:
         tries_again = sent.may_repeat and sent.outcome.result != Result.OK
         level = logging.DEBUG if tries_again else logging.WARNING
         log.log(level, "the request for %s has got 407, because its lease had ended", self.address.url)
-        return Done(sent.outcome, control=None, tries_again=tries_again)
+        return Done(sent.outcome, tries_again=tries_again)
 
     def abandon(self, ticket: Ticket, *, was_sent: bool = False) -> None:
         """Ends an attempt that says nothing about the exit."""
@@ -118,10 +115,6 @@ class Page:
     @property
     def is_in_fallback(self) -> bool:
         return bool(self._fallback.pools)
-
-    def _judge_for(self, ticket: Ticket) -> Judge:
-        """This is the one place that chooses the rule for `pace=False`."""
-        return self._paced if ticket.is_paced else self._unpaced
 
     # --- The deadline --------------------------------------------------------------------------
 
@@ -214,11 +207,11 @@ class Page:
     def blame(self, ticket: Ticket, refusal: Outcome) -> None:
         """Blames the exit of `ticket`: it was redirected to `refusal`, and a retry got the page without that detour."""
         with self.crawl.lock:
-            self._judge_for(ticket).blame(self.crawl, self._memory, ticket, refusal)
+            self._judge.blame(self.crawl, self._memory, ticket, refusal)
 
     # --- Finding the cause ---------------------------------------------------------------------
 
-    def _examine(self, ticket: Ticket, sent: Sent, judge: Judge) -> Steps[Examined]:
+    def _examine(self, ticket: Ticket, sent: Sent) -> Steps[Examined]:
         """Yields the tests that this response calls for. A good one usually needs none.
 
         `_check_failure` may correct the outcome, so it comes before the pool and the judge see that. A comparison that
@@ -227,17 +220,19 @@ class Page:
         has_failed = sent.outcome.result != Result.OK
         case = self._open_case(ticket, sent)
         if has_failed:
-            case = yield from self._check_failure(case, judge)
-        case = examination.note_response(case, judge)
-        control_page = examination.show_to_judge(case, judge, is_in_fallback=self.is_in_fallback)
+            case = yield from self._check_failure(case)
+        case = examination.note_response(case)
+        needs_control = examination.needs_control(case, self._judge, is_in_fallback=self.is_in_fallback)
         if has_failed or is_odd_status(sent.outcome.status):
             case = yield from self._compare_exits(case)
-        if case.has_better_exit or control_page is None:
+        if case.has_better_exit or not needs_control:
             return Examined(case)
-        control: Outcome | None = yield Control(ticket, control_page.request())
-        if control is not None and control.result != Result.OK:
+        answer = yield from control.test_exit(case, self._judge, self._paced_host)
+        if answer is None:
+            return Examined(case._replace(lacks_control=True))
+        if answer.result != Result.OK:
             case = yield from self._compare_before_giving_up(case)
-        return Examined(case, control_page, control)
+        return Examined(case, answer)
 
     def _open_case(self, ticket: Ticket, sent: Sent) -> Case:
         redirects_to_refusal = self.redirects_to_refusal(sent.method, sent.outcome)
@@ -256,13 +251,13 @@ class Page:
             redirects_to_refusal=redirects_to_refusal,
         )
 
-    def _check_failure(self, case: Case, judge: Judge) -> Steps[Case]:
+    def _check_failure(self, case: Case) -> Steps[Case]:
         """Tests the proxy after an error, and other exits after a challenge."""
         ticket = case.ticket
         outcome = case.outcome
         retries_challenge = False
         with self.crawl.lock:
-            may_be_proxy = outcome.result == Result.ERROR and judge.needs_control_connect(case)
+            may_be_proxy = outcome.result == Result.ERROR and self._judge.needs_control_connect(case)
         if may_be_proxy and ticket.exit.probe_target:
             test = control_connect(ticket.exit, ticket.exit.probe_target, self.deadline.shorten(CONTROL_SECONDS))
             opens_tunnels = yield Wait(_background.submit(test))
@@ -293,32 +288,32 @@ class Page:
 
     # --- The decision --------------------------------------------------------------------------
 
-    def _decide(self, examined: Examined, judge: Judge, final: Final) -> Done:
+    def _decide(self, examined: Examined, final: Final) -> Done:
         """Gets the ruling, counts the attempt and its control request, and finishes the ticket."""
         pool = self.crawl.pool
         ticket = examined.case.ticket
         with self.crawl.lock:
-            case, control = conclusion.read_outcomes(examined, judge)
-            conclusion.count_refusals(case, control)
+            case, tested = conclusion.read_outcomes(examined)
+            conclusion.count_refusals(case, tested)
             was_in_fallback = self.is_in_fallback  # The ruling may change that.
             if was_in_fallback:
-                ruling = self._fallback.decide(case, judge)
+                ruling = self._fallback.decide(case, self._judge)
             else:
-                ruling = conclusion.rule_in_own_pool(case, judge, final, control, self._fallback)
+                ruling = conclusion.rule_in_own_pool(case, self._judge, final, tested, self._fallback)
                 self._keep_tried_leases(ruling)
             self.progress = ruling.progress
             # A request that ends after the summary must not begin another one.
             if not pool.is_closed:
-                conclusion.count_for_log(case, judge, ruling, control, is_fallback=was_in_fallback)
+                conclusion.count_for_log(case, ruling, tested, is_fallback=was_in_fallback)
             # This follows the ruling, which reads how the exit stood before this attempt.
-            pool.feedback.note_result(ticket, case.outcome, control)
-            ends_retries = not ruling.tries_again and (was_in_fallback or self._may_release_extra_leases(ruling))
-        conclusion.count_other_results(case, control, ruling)
+            pool.feedback.note_result(ticket, case.outcome, tested)
+            ends_retries = not ruling.tries_again and (was_in_fallback or self._was_retried)
+        conclusion.count_other_results(case, tested, ruling)
         pool.finish(ticket, ruling.proxy_result, ends_retries=ends_retries)
         if ruling.tries_again:
             self._was_retried = True
-        # The driver gets both outcomes as they were before `read_outcomes`.
-        return Done(examined.case.outcome, examined.control, ruling.tries_again, ruling.returns_challenge)
+        # The driver gets the outcome as it was before `read_outcomes`.
+        return Done(examined.case.outcome, ruling.tries_again, ruling.returns_challenge)
 
     def _keep_tried_leases(self, ruling: Ruling) -> None:
         """Keeps the leases of the failed attempts until the retry, so that the server grants it another exit.
@@ -333,7 +328,3 @@ class Page:
             feedback.keep_for_retry(
                 self._redirected, progress.waits_until + HANDOVER_SECONDS if ruling.tries_again else 0
             )
-
-    def _may_release_extra_leases(self, ruling: Ruling) -> bool:
-        """Whether the extra leases of retries may go. A suspected exit stays, so that the next pages can test it."""
-        return (ruling.clears_suspect or self._was_retried) and not self._memory.record.has_open_case

@@ -33,19 +33,15 @@ class CloseIdleConnections(NamedTuple):
 
 
 class Control(NamedTuple):
-    """Test the exit with this request, once the lease's pace allows it. Answer with its `Outcome`, or with None."""
+    """Send a GET to the page's origin that has no login, stores no cookie and follows no redirect.
+
+    Answer with its `Outcome`, or with None if it was not sent.
+    """
 
     ticket: Ticket
-    request: Any
-
-
-class AnonymousControl(NamedTuple):
-    """Send this request at once, without its cookies and its login. Answer with its `Outcome`."""
-
-    ticket: Ticket
-    request: Any
-    #: Whether to send `GET /` to the request's origin instead, which follows no redirect. Then any request will do.
-    asks_for_front_page: bool = False
+    path: str
+    #: Whether it has to wait for the lease's pace, because the ticket's own turn is used.
+    waits_for_turn: bool = False
 
 
 class Confirm(NamedTuple):
@@ -59,8 +55,6 @@ class Final(NamedTuple):
 
     #: What the request and its response show about a login.
     sign: LoginSign
-    #: It makes a control request out of the page's request, if the library can send that again.
-    repeat: Callable[[], Any] | None
     #: The attempt, if its outcome differs from that in `Confirm`.
     changed: Sent | None = None
 
@@ -69,14 +63,13 @@ class Done(NamedTuple):
     """The attempt is over, and its ticket is finished."""
 
     outcome: Outcome
-    control: Outcome | None
     tries_again: bool
     #: Whether the program gets a challenge without a retry, because the crawl keeps the exit.
     returns_challenge: bool = False
 
 
 #: The steps between `Send` and `Confirm`, which find the cause of a failure.
-Check = Wait | CloseIdleConnections | Control | AnonymousControl
+Check = Wait | CloseIdleConnections | Control
 Steps = Generator[Acquire | Send | Check | Confirm, Any, T]
 
 

@@ -65,6 +65,10 @@ class RefusalCookies:
         login = {"cookie": has_own_cookie, "authorization": request_headers.get("authorization")}
         return LoginSign.of(method, login, {} if is_refusal else {"set-cookie": set_cookie})
 
+    def sends_login(self, host: str, request_headers: Mapping[str, str]) -> bool:
+        """Whether a request that is about to be sent has a sign of a login."""
+        return self.sign_of(host, "GET", request_headers, "", is_refusal=False) is LoginSign.SENT
+
     def hand_over(self, host: str, request_headers: Mapping[str, str], set_cookie: str) -> bool:
         """Returns whether a refusal sets a cookie that the request has lacked, so that the library should get it.
 

@@ -80,11 +80,6 @@ class Feedback:
         with self._lock:
             use_of(ticket).visit.fail(was_refused=ticket.was_refused)
 
-    def prove_error(self, ticket: Ticket) -> int:
-        """The page of this error has come through another exit. Returns how often that has happened in a row."""
-        with self._lock:
-            return use_of(ticket).visit.prove_error()
-
     # --- Reasons to keep a lease ---------------------------------------------------------------
 
     def keep_for_retry(self, ticket: Ticket, until: float) -> None:
@@ -102,7 +97,7 @@ class Feedback:
 
     # --- The login -----------------------------------------------------------------------------
 
-    def update_login(self, ticket: Ticket, last: Outcome, sign: LoginSign, *, has_page: bool) -> None:
+    def update_login(self, ticket: Ticket, method: str, last: Outcome, sign: LoginSign, *, has_page: bool) -> None:
         """Remembers the exit of a possible login after a success, and may forget it after a challenge.
 
         `has_page` says that the host has served more than robots.txt, which may set a cookie for a blocked exit.
@@ -111,7 +106,7 @@ class Feedback:
         login = use.site.spread.login
         with self._lock:
             if last.result == Result.OK:
-                login.succeed(use.member, use.exit, sign)
+                login.succeed(use.member, use.exit, sign, is_post=method == "POST")
             elif ticket.has_login and last.is_challenge:
                 # If this exit has never passed a challenge, the crawl loses nothing by trying others.
                 may_have_pass = use.visit.standing.has_worked and has_page

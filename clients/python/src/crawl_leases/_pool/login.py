@@ -1,7 +1,8 @@
 """Keeps a crawl on one exit while the site may know it by that address.
 
-That is so in two situations. The crawl may have logged in, which its cookies and its Authorization header suggest. Or
-the program has just got a challenge, whose answer is valid only from the same exit.
+A crawl has logged in once it has sent a POST and sends a cookie or an Authorization header. All its requests then use
+the exit of that POST. With such a header alone it may have logged in, and only a request that runs alone does. A crawl
+also stays if the program has just got a challenge, whose answer is valid only from the same exit.
 
 This misses a login in an unusual header or in the URL, and, except in Scrapy, one on another host. A crawl with a login
 never gives its exit to another crawler, so such crawls can occupy every exit.
@@ -62,6 +63,9 @@ class Login:
         self._was_possible_before = False
         #: Whether the crawl has sent a POST. Otherwise its cookies are probably just those that every visitor gets.
         self.has_posted = False
+        self.has_logged_in = False
+        #: The lease and the exit of the last POST that has worked.
+        self._last_post: tuple[Member, Exit] | None = None
         #: The lease and the exit that the crawl stays on, whenever it has a reason to stay.
         self._lease_and_exit: tuple[Member, Exit] | None = None
         #: Until then, the crawl keeps its exit for the answer to a challenge.
@@ -77,19 +81,35 @@ class Login:
         member, exit = lease_and_exit
         return member if member.holding.has_exit(exit) else None
 
+    @property
+    def binds_parallel_requests(self) -> bool:
+        """Whether the crawl has logged in, or its next request will show that."""
+        return self.has_logged_in or (self._last_post is not None and self.sign is LoginSign.POSSIBLE)
+
     def _has_reason_to_stay(self) -> bool:
         """Whether the crawl may have logged in, or may still answer a challenge."""
         return self.sign is not LoginSign.NONE or monotonic() <= self._answer_deadline
 
     # --- Requests ------------------------------------------------------------------------------
 
-    def succeed(self, member: Member, exit: Exit, sign: LoginSign) -> None:
+    def succeed(self, member: Member, exit: Exit, sign: LoginSign, *, is_post: bool) -> None:
         """Records a successful request. Its exit becomes that of the login, unless another lease has the login."""
         kept = self.member  # This depends on the state, so it is read before that changes.
         if kept is None or kept is member:
             self._lease_and_exit = member, exit
             self._challenges_since_success = 0
         self._change_state(sign)
+        if is_post:
+            self._last_post = member, exit
+        if sign is LoginSign.SENT:
+            self.note_sending()
+
+    def note_sending(self) -> None:
+        """A request has a cookie or an Authorization header. After a POST, the crawl stays where that was sent."""
+        if self._last_post is not None and not self.has_logged_in:
+            self.has_logged_in = True
+            self.sign = LoginSign.SENT
+            self._lease_and_exit = self._last_post
 
     def _change_state(self, sign_of_request: LoginSign) -> None:
         """Moves to the state that follows a successful request with this sign."""

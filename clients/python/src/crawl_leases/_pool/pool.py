@@ -136,6 +136,12 @@ class Pool:
             waiter.future.set_result(ticket_for(use))
         return waiter.future
 
+    def note_login(self, wanted: Wanted) -> None:
+        """The next request has a cookie or an Authorization header. Call it before `acquire`."""
+        with self._lock:
+            if site := self._sites.get(wanted):
+                site.spread.login.note_sending()
+
     def cancel(self, acquiring: "Future[Ticket | None]") -> None:
         """Withdraws a call of `acquire`. If its ticket has just come, that is finished."""
 

@@ -89,8 +89,7 @@ class Reports:
             self._slots.note_success(use.site.wanted.source, use.exit, use.started, ended)
             use.visit.add_page(ended - use.started)
         holding = use.member.holding
-        has_backoff = use.pacer is not None
-        reporting = holding.count(result, use.exit, use.started, ended, 0, use.host, has_backoff=has_backoff)
+        reporting = holding.count(result, use.exit, use.started, ended, 0, use.host, has_backoff=True)
         self._track(reporting)
         return reporting
 

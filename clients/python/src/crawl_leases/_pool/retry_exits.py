@@ -38,8 +38,8 @@ class Tried:
     with_error: Collection[str]
     #: When the last attempt ended.
     at: float
-    #: None of them is tried again before this time.
-    not_before: float
+    #: Whether the request never takes one of them again.
+    needs_new_exit: bool = False
     #: Whether a crawl that may have logged in tries its own exit again.
     may_stay: bool = False
     #: The retry waits for this exit, as long as the crawl has a lease of it.
@@ -50,7 +50,7 @@ class Tried:
         if member.exit.name not in self.exits or member.exit.name == self.preferred_exit:
             return True
         has_recovered = member.visit.standing is Standing.WORKING
-        return member.exit.name in self.with_error and member.pacer is not None and has_recovered
+        return member.exit.name in self.with_error and has_recovered
 
 
 def choose_for_retry(
@@ -67,7 +67,7 @@ def _allowed(tried: Tried, ready: list[Member], outlook: Callable[[], Outlook]) 
     if untried := [member for member in ready if tried.is_new(member)]:
         # Dead proxies must not keep a page from the only ones that work.
         return ready if all(member.backoff.is_failing for member in untried) else untried
-    if monotonic() < tried.not_before:
+    if tried.needs_new_exit:
         return []
     match outlook():
         case Outlook.NEW_EXIT_SOON:
@@ -86,8 +86,7 @@ def _best(allowed: list[Member], tried: Tried, host: str | None, ready: list[Mem
     if members and all(member.paused_until(host) > longest_wait_until for member in members):
         members = _working_refusers(tried, ready) or members
     members = _prefer(members, lambda it: it.paused_until(host) <= monotonic())
-    are_all_paced_gateways = all(it.pacer and not it.exit.is_fixed for it in members)
-    if not tried.with_error and are_all_paced_gateways:
+    if not tried.with_error and not any(it.exit.is_fixed for it in members):
         # A new address of a gateway is as likely to work as one that has had its requests.
         return members
     # Above its rate, a limiter without a burst accepts only the requests that follow a refusal.
@@ -109,4 +108,4 @@ def _working_refusers(tried: Tried, ready: list[Member]) -> list[Member]:
     """The working exits that have refused the page. A single one does not count: it may be banned from that page."""
     refusing = [it for it in ready if it.exit.name in tried.exits and it.exit.name not in tried.with_error]
     working = [it for it in refusing if it.visit.standing.has_worked and not (it.has_paused or it.backoff.is_failing)]
-    return working if len(working) > 1 and monotonic() >= tried.not_before else []
+    return working if len(working) > 1 and not tried.needs_new_exit else []

@@ -119,7 +119,7 @@ class Site:
         kept = self.kept  # This depends on the running and waiting requests, which have just changed.
         self._total_limit.observe(ready, now, has_waiters=bool(queue.waiters))
         if kept is not None and queue.waiters:
-            self.spread.note_wait(kept, now)
+            self.spread.note_wait(kept, supply.members, len(queue.waiters), now)
         if not queue.retries:
             plan.over_total = supply.remove(self._total_limit.take_surplus(ready, kept, now))
         if self._needs_lease(ready, kept, waits_for_turn=plan.wake_at < math.inf):
@@ -270,7 +270,7 @@ class Site:
         if (tried := waiter.tried) is None:
             return self._for_first_attempt(ready)
         if tried.may_stay and (kept := self.kept):
-            return [kept] if monotonic() >= tried.not_before else []
+            return [kept]
         return choose_for_retry(tried, waiter.host, ready, lambda: forecast(self, tried))
 
     def _for_first_attempt(self, ready: list[Member]) -> list[Member]:
@@ -294,6 +294,8 @@ class Site:
 
     def _lacks_exits(self) -> bool:
         """Whether the site cannot get another lease at once, or has an idle one whose last request has failed."""
+        if self.spread.login.has_logged_in and self.kept is not None:
+            return True
         if self.supply.denial is not None or self.supply.is_pending or self.supply.is_in_line:
             return True
         return any(member.visit.standing.has_failed and not member.requests for member in self.supply.members)

@@ -33,7 +33,7 @@ IDLE_SECONDS = 30.0
 WANTED_IDLE_SECONDS = 1.0
 #: The idle seconds before a release if another site is stuck, but retries may still come back to this exit.
 RETRY_IDLE_SECONDS = 4.0
-#: The idle seconds before the release of a lease that sends a cookie, if the crawler has at most FEW_SITES sites.
+#: The idle seconds before the release of a lease that sends a cookie, or has a login among very many sites.
 LOGIN_IDLE_SECONDS = 300.0
 #: The seconds that a site without an exit waits for another slot before it gets that of a download.
 DOWNLOAD_SLOT_SECONDS = 2.0
@@ -243,7 +243,8 @@ class Slots:
 
     def _idle_seconds(self, site: Site, member: Member, needy: list[Site], stuck: set[Site], now: float) -> float:
         """Returns how long this lease of `site` may stay idle, while the `needy` sites need a slot."""
-        has_login = member is site.kept and not self.has_many_sites
+        login = site.spread.login
+        has_login = member is site.kept and (login.has_logged_in or not self.has_many_sites)
         has_waiters = bool(site.queue.waiters)
         if now < member.visit.keep_until:
             return math.inf
@@ -258,7 +259,9 @@ class Slots:
             return math.inf
         if rivals:
             return WANTED_IDLE_SECONDS
-        if has_login and site.spread.login.sign is LoginSign.SENT:
+        if has_login and login.has_logged_in and not self.has_many_sites:
+            return math.inf
+        if has_login and login.sign is LoginSign.SENT:
             return LOGIN_IDLE_SECONDS
         return IDLE_SECONDS
 

@@ -20,8 +20,10 @@ class Mode(Enum):
     ONE_EXIT = auto()
     #: It uses several exits, but a request that is alone goes through that of the login.
     SEVERAL_EXITS = auto()
-    #: No exit is special: the user wants rotation, or the login has been sent through several exits at a time.
+    #: Its cookie has been sent through several exits at a time, so no exit is special until it logs in.
     ANY_EXIT = auto()
+    #: The user wants rotation in any case.
+    ROTATING = auto()
 
 
 class Spread:
@@ -31,22 +33,24 @@ class Spread:
         if wanted.session:
             self._mode = Mode.SESSION
         elif rotates_from_start:
-            self._mode = Mode.ANY_EXIT
+            self._mode = Mode.ROTATING
         else:
             self._mode = Mode.ONE_EXIT
         self.login = Login()
-        self._has_warned_of_rate = False
+        self._has_warned = False
 
     @property
     def uses_several_exits(self) -> bool:
-        return self._mode is Mode.SEVERAL_EXITS or self._mode is Mode.ANY_EXIT
+        return self._mode is not Mode.SESSION and self._mode is not Mode.ONE_EXIT
 
     def kept(self, members: list[Member], waiting: int) -> Member | None:
-        """Returns the lease that has the login, if the running and the `waiting` requests need only that one."""
+        """Returns the lease that has the login, if all running and `waiting` requests have to use that one."""
         member = self.login.member
-        if member not in members or self._mode in (Mode.SESSION, Mode.ANY_EXIT):
+        if member not in members or self._mode in (Mode.SESSION, Mode.ROTATING):
             return None
-        return None if self._is_parallel(members, waiting) else member
+        if self.login.binds_parallel_requests:
+            return member
+        return None if self._mode is Mode.ANY_EXIT or self._is_parallel(members, waiting) else member
 
     def choose(self, free: list[Member]) -> Member:
         """Returns the lease for the next request. A crawl with one exit takes its first lease whenever that is idle."""
@@ -59,22 +63,18 @@ class Spread:
         sends_login = self.login.sign is LoginSign.SENT
         if self._mode is Mode.SEVERAL_EXITS and sends_login and self._is_parallel(members, waiting=1):
             self._mode = Mode.ANY_EXIT
-            if self.login.has_posted:
-                log.warning(
-                    "the crawl of %s may have logged in, but uses several exits for its parallel requests. If the site "
-                    "ties a login to the address, give it a session (in Scrapy, lease_account)",
-                    self._target,
-                )
 
-    def note_wait(self, kept: Member, now: float) -> None:
-        """A request waits for the lease of the login. Says once if other exits would make the crawl faster."""
-        if self._has_warned_of_rate or self._max_leases == 1 or self.login.sign is not LoginSign.SENT:
+    def note_wait(self, kept: Member, members: list[Member], waiting: int, now: float) -> None:
+        """Requests wait for the lease of the login. Says once if other exits would make the crawl faster."""
+        if self._has_warned or self._max_leases == 1 or self.login.sign is not LoginSign.SENT:
             return
-        if kept.has_own_rate and kept.turn > now and not kept.has_paused:
-            self._has_warned_of_rate = True
+        waits_for_rate = kept.has_own_rate and kept.turn > now
+        if (waits_for_rate or self._is_parallel(members, waiting)) and not kept.has_paused:
+            self._has_warned = True
             log.warning(
-                "the crawl of %s waits for the rate of a single exit, because it sends a cookie or an Authorization "
-                "header, and may have logged in. To use more exits, pass rotate=True (in Scrapy, CRAWL_LEASES_ROTATE)",
+                "the requests to %s wait for a single exit, because they send a cookie or an Authorization header, "
+                "and the crawl may have logged in. If it has not, or the site accepts its login from any address, "
+                "pass rotate=True (in Scrapy, CRAWL_LEASES_ROTATE) to use more exits",
                 self._target,
             )
 

@@ -91,11 +91,6 @@ class Ticket:
     # --- The pace ------------------------------------------------------------------------------
 
     @property
-    def is_paced(self) -> bool:
-        """Whether the server may set its rate. It does not with `pace=False`."""
-        return self._use.pacer is not None
-
-    @property
     def can_pause(self) -> bool:
         """Whether a refusal pauses this exit, and the server decides what it means."""
         return (pacer := self._use.pacer) is not None and pacer.can_pause

@@ -39,8 +39,6 @@ class Visit:
         #: Whether its last request was refused, as opposed to a success or an error.
         self.was_refused = False
         self.streak = NO_FAILURES
-        #: The pages that had an error here and then came through another exit, since the last success.
-        self.proven_errors = 0
         #: It changes when the open connections must not be used again.
         self.generation = 0
         #: Until then the lease is kept, so that the server gives a retry another exit.
@@ -62,7 +60,6 @@ class Visit:
     def succeed(self) -> None:
         self.standing = Standing.WORKING
         self.was_refused = False
-        self.proven_errors = 0
 
     def fail(self, *, was_refused: bool) -> None:
         self.standing = Standing.SUSPECT if self.standing.has_worked else Standing.FAILING
@@ -77,11 +74,6 @@ class Visit:
     def note_comparison(self, now: float) -> None:
         """A test has compared this exit with others, which postpones the next such test."""
         self.streak = self.streak.after_comparison(now)
-
-    def prove_error(self) -> int:
-        """Counts a page that had an error here and then came through another exit. Returns their number."""
-        self.proven_errors += 1
-        return self.proven_errors
 
     def add_page(self, seconds: float) -> None:
         """Adds the time of a page to the moving average. The first page sets it."""

@@ -139,6 +139,11 @@ class Outcome:
     def looks_like_success(self) -> bool:
         return self.status is not None and self.status < 400
 
+    @property
+    def is_block_page(self) -> bool:
+        """Whether it is a known block, or a refusal by the user's rule or status codes that could pass for a page."""
+        return self.block is not None or (self.result != Result.OK and self.looks_like_success)
+
 
 @dataclass(frozen=True)
 class StatusCodes:
@@ -146,28 +151,16 @@ class StatusCodes:
 
     banned: Collection[int]
     rate_limited: Collection[int]
-    #: Whether the crawl is throttled. Only then may a 5xx over HTTPS count as a failure, because pauses can test that.
-    paces: bool = False
     #: Whether to recognise known blocks.
-    known_blocks: bool = False
+    known_blocks: bool = True
     #: The status codes whose meaning the user has set. A response with one of them never counts as a known block.
     explicit: Collection[int] = ()
 
     @classmethod
     def of(
-        cls,
-        banned: Collection[int] | None,
-        rate_limited: Collection[int] | None,
-        *,
-        paces: bool,
-        known_blocks: bool | None,
+        cls, banned: Collection[int] | None, rate_limited: Collection[int] | None, *, known_blocks: bool
     ) -> "StatusCodes":
         """Fills in the defaults. None stands for a setting that the user has left out."""
-        if known_blocks and not paces:
-            raise ConfigurationError(
-                "known blocks are recognised only with pacing: leave out either known_blocks=True or pace=False (in "
-                "Scrapy, CRAWL_LEASES_KNOWN_BLOCKS or CRAWL_LEASES_PACE)"
-            )
         # A list of the user decides about the codes in it, and also about the default code that it replaces.
         explicit: set[int] = set()
         if banned is None:
@@ -178,9 +171,7 @@ class StatusCodes:
             rate_limited = {RATE_LIMITED_STATUS}
         else:
             explicit |= {RATE_LIMITED_STATUS, *rate_limited}
-        if known_blocks is None:
-            known_blocks = paces
-        return cls(banned, rate_limited, paces, known_blocks, explicit)
+        return cls(banned, rate_limited, known_blocks, explicit)
 
     def read(
         self, url: str, status: int, retry_after: str | None, ruling: object = None, location: str | None = None
@@ -204,10 +195,8 @@ class StatusCodes:
         elif status == 503 and seconds is not None:
             result = Result.RATE_LIMITED
             may_be_outage = True
-        elif not has_tls and (status == 402 or 500 <= status < 600):
-            # Without TLS, a proxy can respond in place of the site.
-            result = Result.ERROR
-        elif self.paces and 500 <= status < 600:
+        elif 500 <= status < 600 or (status == 402 and not has_tls):
+            # Without TLS, a 402 may be the proxy's.
             result = Result.ERROR
         else:
             result = Result.OK
@@ -242,9 +231,14 @@ class StatusCodes:
                 return as_block
         if self._is_from_proxy(url, status, headers, ruling):
             answer = quote_answer(status, "", build_head(status, "", headers.items()), exit)
-            if self.paces:
-                outcome = Outcome(Result.ERROR, status, no_tunnel=True, is_proxy_at_fault=status in PROXY_FAULTS)
-            return replace(outcome, answer=answer, is_login_refused=status == 407)
+            return Outcome(
+                Result.ERROR,
+                status,
+                no_tunnel=True,
+                is_proxy_at_fault=status in PROXY_FAULTS,
+                is_login_refused=status == 407,
+                answer=answer,
+            )
         if outcome.result == Result.OK:
             return replace(outcome, look=look_of(url, status, headers, body))
         return outcome
@@ -257,7 +251,7 @@ class StatusCodes:
             is_bad_certificate=error.is_bad_certificate,
             answer=error.explain(exit),
         )
-        if not self.paces or error.head is None:
+        if error.head is None:
             return outcome
         is_at_fault = error.is_unreachable or error.status in PROXY_FAULTS
         return replace(outcome, no_tunnel=True, is_proxy_at_fault=is_at_fault)

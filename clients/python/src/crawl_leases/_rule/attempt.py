@@ -1,7 +1,7 @@
 """What the rule for failures gets to know about one request.
 
 The fields mention three tests that look for the cause of a failure. A control CONNECT asks the proxy for a tunnel to
-another host. A control request repeats a page that has worked, through the same exit. A comparison sends the same
+another host. A control request asks for the front page through the same exit. A comparison sends the same
 request through this exit and through others.
 """
 
@@ -132,7 +132,7 @@ class Attempt:
     #: Whether the server knows that the host has served pages. It does not know on which port or with which scheme.
     host_has_worked: bool = False
     backoff: LeaseBackoff = NO_BACKOFF
-    #: Whether a page of this host has worked, so that a control request can repeat it.
+    #: Whether a page of this host has worked, and the client can send a control request.
     has_control_page: bool = False
     has_fallback: bool = False
     #: Whether the request is safe to send again, and the user allows retries.

@@ -32,7 +32,7 @@ class Hops:
         self._retries = 0
 
     def choose(self, attempt: Attempt, control: Attempt | None, row: Row) -> Restart:
-        """Returns where the retry begins. `control` is the repetition of a good page through the same exit, if any."""
+        """Returns where the retry begins. `control` is the control request through the same exit, if any."""
         if attempt.redirected_exit is None:
             return Restart.FIRST_URL
         is_control_redirected = control is not None and control.is_redirected_too

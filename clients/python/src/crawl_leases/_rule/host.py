@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from .attempt import RETRY_DEADLINE, SUSPECT_STREAK, Attempt, Kind
 from .breaker import Breaker, HostStreak, Phase, Success
+from .controls import Controls
 from .fallbacks import Fallbacks
 from .slowdown import Slowdown
 
@@ -46,15 +47,18 @@ class ExitRecord:
 
     @property
     def needs_control(self) -> bool:
-        """Whether its next failure calls for a control request, which repeats a page that has worked."""
+        """Whether its next failure calls for a control request."""
         return self.is_blamed or self.failures + 1 >= SUSPECT_STREAK
+
+    def end_failures(self) -> None:
+        self.failures = 0
+        self.cuts = 0
 
     def add(self, attempt: Attempt) -> None:
         self.seen_at = attempt.ended
         if attempt.kind is Kind.OK:
             self.worked_from = max(self.worked_from, attempt.started)
-            self.failures = 0
-            self.cuts = 0
+            self.end_failures()
         elif attempt.kind is not Kind.NO_TUNNEL:
             self.failures += 1
             self.cuts = self.cuts + 1 if attempt.kind is Kind.NO_RESPONSE else 0
@@ -66,6 +70,7 @@ class Host:
     def __init__(self, patience: float = RETRY_DEADLINE) -> None:
         self.breaker = Breaker(patience)
         self.fallbacks = Fallbacks(self.breaker)
+        self.controls = Controls()
         self._slowdown = Slowdown()
         self._exits: dict[str, ExitRecord] = {}
         #: When its latest successful request began.
@@ -74,6 +79,8 @@ class Host:
         self.recovered_at = -math.inf
         #: The status with which a page has last proved bad.
         self.bad_status: int | None = None
+        #: How many pages have begun to fail since one last came.
+        self.failed_pages = 0
         #: The most unexplained failures after which a page has still come.
         self.longest_search = 0
         #: When it last refused a good page to an exit that had worked.
@@ -158,12 +165,19 @@ class Host:
         if attempt.kind is Kind.OK:
             self._succeed(attempt)
             return
+        self.failed_pages += int(is_new_page)
         self.breaker.fail(attempt, is_new_page=is_new_page)
         if self.has_worked:
             self._slowdown.fail(attempt)
 
+    def note_front_page(self, control: Attempt) -> None:
+        """Records a served front page that clears no exit. It shows only that the host and the proxy are up."""
+        self.exit(control.exit).end_failures()
+        self._end_outage(control)
+
     def note_page(self, strikes: int, *, is_robots_txt: bool) -> None:
         """Records a page that has loaded after this number of strikes."""
+        self.failed_pages = 0
         self.longest_search = max(self.longest_search, strikes)
         if not is_robots_txt:
             self.breaker.note_success(Success.PAGE)
@@ -185,13 +199,16 @@ class Host:
             self._flaky_at = now
 
     def _succeed(self, attempt: Attempt) -> None:
+        self._end_outage(attempt)
+        self.worked_from = max(self.worked_from, attempt.started)
+
+    def _end_outage(self, attempt: Attempt) -> None:
         if self.has_tripped_breaker:
             self.recovered_at = attempt.ended
             self._flaky_at = -math.inf
         self._end_streak()
         self._slowdown.succeed()
         self.breaker.note_success(Success.RESPONSE)
-        self.worked_from = max(self.worked_from, attempt.started)
 
     def _end_streak(self) -> None:
         self.breaker.reset()

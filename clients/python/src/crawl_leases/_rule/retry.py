@@ -1,17 +1,18 @@
 """Decides what follows a failed attempt at a page: who is at fault, and whether and when the page is retried.
 
 `Retries.fail` examines the attempt, which yields a finding, and looks that up in table.py. A strike is a failure that
-may be due to the page or to its exit. To tell those apart, the caller may send a control request, which repeats a page
-that has worked through the same exit. A control CONNECT tests only whether the proxy opens any tunnel.
+may be due to the page or to its exit. To tell those apart, the caller may send a control request through the same
+exit, as controls.py describes. A control CONNECT tests only whether the proxy opens any tunnel.
 """
 
 from typing import NamedTuple
 
 from .._lease.pace import MAX_PAUSE
 from . import moves
-from .attempt import DEFAULT_RETRIES, RETRY_DEADLINE, SUSPECT_STREAK, Attempt, Kind, Stopwatch
+from .attempt import DEFAULT_RETRIES, PATIENCE, RETRY_DEADLINE, SUSPECT_STREAK, Attempt, Kind, Stopwatch
 from .backoff import NO_BACKOFF, backoff
 from .breaker import BREAKER_FAILURES
+from .controls import Access
 from .hops import Hops, Restart
 from .host import Host
 from .strikes import Strikes
@@ -54,12 +55,14 @@ class Retries:
         #: The failures that were not certainly the proxy's. A slow one may count twice, and a better exit resets it.
         self._tries = 0
         self._exits: set[str] = set()
-        self._strikes = Strikes(limit, used, is_robots_txt=is_robots_txt)
+        self._strikes = Strikes(limit, used)
         self._hops = Hops(limit)
         self._has_fallen_back = False
         self._has_had_bad_certificate = False
         #: Whether its last failure was a known block page.
         self._was_blocked = False
+        #: Whether it has been retried for long because its control requests fail too.
+        self._has_waited_long = False
 
     def succeed(self, host: Host, attempt: Attempt) -> list[Attempt]:
         """The page has come. Returns its strikes that are now reported against their exits."""
@@ -68,6 +71,8 @@ class Retries:
         if self._is_robots_txt:
             return []
         now = attempt.ended
+        if self._has_waited_long or not host.has_parallel_requests(now):
+            host.controls.note_page(has_waited_long=self._has_waited_long)
         blamed = [it for it in self._strikes.all if it.ended >= host.recovered_at and host.has_caused(it, now)]
         for strike in blamed:
             host.blame(strike, now)
@@ -128,13 +133,13 @@ class Retries:
         return host.streak.failures >= SUSPECT_STREAK or not host.has_worked
 
     def needs_control(self, host: Host, attempt: Attempt) -> bool:
-        """Whether to request a page that has worked before through the same exit."""
+        """Whether to send a control request through the same exit."""
         if attempt.is_bad_certificate or attempt.has_better_exit or not attempt.has_control_page:
             return False
         if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL):
             # Without TLS, a 402 may be the site's. If the control request works, the kind becomes SERVER_ERROR.
             return attempt.status == 402
-        if self._is_robots_txt or attempt.returns_challenge or host.is_down:
+        if attempt.returns_challenge or host.is_down:
             return False
         evidence = self._evidence(host, attempt, control=None)
         if evidence.blames_exit:
@@ -145,6 +150,19 @@ class Retries:
             # Bad pages alone must not trip the circuit breaker, nor be its only probes.
             return host.streak.failures >= GATEWAY_SUSPECT_STREAK
         return host.exit(attempt.exit).needs_control
+
+    def needs_second_opinion(self, host: Host, attempt: Attempt, control: Attempt) -> bool:
+        """Whether to ask for a missing page too, because too much depends on a front page that may mislead."""
+        controls = host.controls
+        if not controls.may_ask_missing_page(control.ended):
+            return False
+        if control.kind is not Kind.OK:
+            # The page would be retried for minutes.
+            return control.has_response and controls.access is not Access.SERVED and self._failures >= DEFAULT_RETRIES
+        if controls.clears_exit(attempt) or not self._strikes.would_be_last(host, attempt):
+            return False
+        # The page would be given up. That is right for a single bad page that other exits have not got either.
+        return (attempt.keeps_exit and attempt.is_refusal) or host.failed_pages > 1 or host.is_flaky(attempt.ended)
 
     # --- The finding ---------------------------------------------------------------------------
 
@@ -174,8 +192,7 @@ class Retries:
                 self._strikes.pardon()
             return _examine_exit(host, attempt, control or attempt)
         self._strikes.add(attempt)
-        is_robots_txt_refused = self._is_robots_txt and attempt.is_refusal
-        can_judge_page = attempt.has_control_page or evidence.others_work or is_robots_txt_refused
+        can_judge_page = attempt.has_control_page or evidence.others_work
         if not can_judge_page and host.streak.failures > 1:
             return self._examine_host(host, attempt, is_new_exit=is_new_exit)
         return self._examine_strike(host, attempt, evidence)
@@ -186,10 +203,6 @@ class Retries:
         if control is None:
             others_work = self._strikes.have_others_worked(host, attempt)
             blames_exit = self._blames_exit_at_once(host, attempt)
-        elif _may_be_used_link(attempt, control):
-            # This control request proves nothing, so only the end of its retries speaks against the page.
-            others_work = self._tries >= self._limit
-            blames_exit = False
         else:
             others_work = control.kind is Kind.OK
             blames_exit = not others_work
@@ -216,8 +229,17 @@ class Retries:
         host.record(attempt, is_new_page=not self._tries)
         is_slow = attempt.status is None and attempt.ended > attempt.started + SLOW_SECONDS
         self._tries += 2 if is_slow and attempt.dead_hosts else 1
-        if control is not None and not _may_be_used_link(attempt, control):
-            host.record(control)
+        if control is not None:
+            self._record_control(host, attempt, control)
+
+    def _record_control(self, host: Host, attempt: Attempt, control: Attempt) -> None:
+        if control.kind is Kind.OK and not host.controls.clears_exit(attempt):
+            host.note_front_page(control)
+            return
+        host.record(control)
+        if control.kind is Kind.FORBIDDEN and self._time.seconds >= PATIENCE:
+            self._has_waited_long = True
+            host.controls.note_long_wait()
 
     def _examine_host(self, host: Host, attempt: Attempt, *, is_new_exit: bool) -> Finding:
         """Returns the finding if nothing can tell the exit from the page, so that the host is taken to be at fault."""
@@ -227,7 +249,7 @@ class Retries:
         if attempt.asks_to_wait or (host.has_tripped_breaker and host.has_worked):
             return Finding.BUSY_HOST
         # A user who has lowered the retries wants no more attempts than that.
-        may_exceed_retries = self._limit >= DEFAULT_RETRIES and not (attempt.is_post or self._is_robots_txt)
+        may_exceed_retries = self._limit >= DEFAULT_RETRIES and not attempt.is_post
         if may_exceed_retries:
             if host.streak.is_busy:
                 return Finding.BUSY_HOST
@@ -242,7 +264,7 @@ class Retries:
 
     def _examine_strike(self, host: Host, attempt: Attempt, evidence: _Evidence) -> Finding:
         """Returns the finding for a strike."""
-        misses_control = attempt.has_control_page and not (evidence.others_work or self._is_robots_txt)
+        misses_control = attempt.has_control_page and not evidence.others_work
         if evidence.is_last_strike and not misses_control:
             if len(self._strikes.all) == 1:
                 return Finding.ONLY_STRIKE
@@ -309,7 +331,7 @@ class Retries:
     ) -> bool:
         if attempt.has_better_exit or moves.retry_lacks_exit(host, attempt, owner, delay):
             return True
-        if self._is_robots_txt or awaits_answer:
+        if awaits_answer:
             return False
         if moves.leaves_without_comparison(host, attempt):
             return True
@@ -319,11 +341,6 @@ class Retries:
 def _is_unreachable(host: Host, attempt: Attempt) -> bool:
     """Whether no tunnel has ever reached the host, although a proxy that failed here serves other hosts."""
     return attempt.kind is Kind.NO_TUNNEL and attempt.exit_serves_others and not host.has_worked
-
-
-def _may_be_used_link(attempt: Attempt, control: Attempt) -> bool:
-    """Whether the control request may be a link that works only once: it is forbidden, and the page is not."""
-    return control.kind is Kind.FORBIDDEN and attempt.kind is not Kind.FORBIDDEN
 
 
 def _examine_exit(host: Host, attempt: Attempt, last: Attempt) -> Finding:

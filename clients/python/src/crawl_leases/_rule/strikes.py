@@ -8,7 +8,7 @@ There are three lists, each a part of the one before. `all` has every strike. `r
 which wipes the count. `_counted` leaves out the forgiven ones, whose exits have since been found at fault.
 """
 
-from .attempt import Attempt, Kind
+from .attempt import Attempt
 from .host import Host
 
 #: The strikes with the same status that show a bad page.
@@ -17,9 +17,6 @@ STRIKES = 3
 BAD_STATUS_STRIKES = 2
 #: The strikes of a page that is told to wait. They use none of its retries.
 RATE_LIMITED_STRIKES = 11
-#: The strikes of robots.txt after a 403, and if it is told to wait. It gets fewer, because all requests wait for it.
-ROBOTS_TXT_STRIKES = 2
-ROBOTS_TXT_RATE_LIMITED_STRIKES = 3
 #: The most strikes that are forgiven because their exits have since refused good pages too.
 MAX_FORGIVEN = 10
 #: Through a gateway with banned addresses, a page gets free strikes, which use no retry. Their number is SEARCH_FACTOR
@@ -31,11 +28,10 @@ MAX_FREE_STRIKES = 64
 class Strikes:
     """The strikes of one page."""
 
-    def __init__(self, limit: int, used: int, *, is_robots_txt: bool) -> None:
+    def __init__(self, limit: int, used: int) -> None:
         """`limit` is the user's number of retries, and `used` those that another process has spent."""
         self._limit = limit
         self._used = used
-        self._is_robots_txt = is_robots_txt
         self.all: list[Attempt] = []
         #: The strikes since the last call of `pardon`.
         self.recent: list[Attempt] = []
@@ -62,8 +58,7 @@ class Strikes:
             return True
         free_strikes = self._free_strikes(host, attempt)
         if attempt.asks_to_wait:
-            most = ROBOTS_TXT_RATE_LIMITED_STRIKES if self._is_robots_txt else RATE_LIMITED_STRIKES
-            return len(self.recent) + 1 >= most + free_strikes
+            return len(self.recent) + 1 >= RATE_LIMITED_STRIKES + free_strikes
         if self.used_retries(host) >= self._limit + free_strikes:
             return True
         enough = self._enough_with_status(host, attempt)
@@ -83,8 +78,6 @@ class Strikes:
 
     def _enough_with_status(self, host: Host, attempt: Attempt) -> int | None:
         """Returns how many strikes with this status show a bad page, or None if the page gets all its retries."""
-        if self._is_robots_txt:
-            return ROBOTS_TXT_STRIKES if attempt.kind is Kind.FORBIDDEN else None
         if attempt.status is None or attempt.status < 400:
             return None  # Errors without a response and captchas come and go.
         # Under a rate limit or at a flaky host, good pages are refused too, so a repeated status shows nothing.
@@ -92,7 +85,9 @@ class Strikes:
             return None
         if attempt.status == host.bad_status:
             return BAD_STATUS_STRIKES
-        return None if attempt.is_gateway else STRIKES
+        # If only the front page could speak against this page, its next exit may be the first that is not banned.
+        can_tell = attempt.keeps_exit or host.controls.clears_exit(attempt) or self.have_others_worked(host, attempt)
+        return STRIKES if can_tell and not attempt.is_gateway else None
 
     def _counted(self, host: Host) -> list[Attempt]:
         """Returns the recent strikes without those whose exits have since been found at fault."""

@@ -2,8 +2,8 @@
 
 `Retries._examine` in retry.py chooses the first finding that applies, in the order below.
 
-A strike is a failure that may be due to the page or to its exit. A control request tells those apart: it repeats a page
-that has worked, through the same exit. A cut is a request without a response. An exit that pauses sends nothing for
+A strike is a failure that may be due to the page or to its exit. A control request tells those apart: it asks for the
+front page through the same exit. A cut is a request without a response. An exit that pauses sends nothing for
 some seconds.
 """
 
@@ -47,7 +47,7 @@ class Finding(Enum):
     REFUSED_KEPT_ADDRESS = auto()
 
     # Nothing can tell the exit from the page. Either no tunnel to the host opens, or it has failed at least twice in a
-    # row and has served no page that a control request could repeat.
+    # row and has served no page, or its control requests prove nothing.
 
     #: It has never worked, an exit that opened no tunnel to it has since served another host, and retries are left.
     UNREACHABLE_HOST = auto()

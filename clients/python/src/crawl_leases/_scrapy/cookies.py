@@ -32,12 +32,19 @@ class Cookies:
             # The method of a subclass may do more than to store cookies.
             CookiesMiddleware.process_response(middleware, request, response)
 
+    def sends_login(self, request: Request) -> bool:
+        return self._of_refusals.sends_login(_host_of(request), _login_headers(request))
+
     def sign_of(self, request: Request, response: Response | None, outcome: Outcome) -> LoginSign:
         """Returns whether this attempt suggests that the spider has logged in."""
-        headers = {name: _joined(request.headers, name, "; ") for name in LOGIN_HEADERS}
+        headers = _login_headers(request)
         set_cookie = _joined(response.headers, "set-cookie", ", ") if response else ""
         is_refusal = outcome.result != Result.OK
         return self._of_refusals.sign_of(_host_of(request), request.method, headers, set_cookie, is_refusal=is_refusal)
+
+
+def _login_headers(request: Request) -> dict[str, str]:
+    return {name: _joined(request.headers, name, "; ") for name in LOGIN_HEADERS}
 
 
 def _host_of(request: Request) -> str:

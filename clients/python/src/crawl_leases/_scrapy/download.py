@@ -14,17 +14,19 @@ from typing import Any
 
 from scrapy import Request, signals
 from scrapy.crawler import Crawler
+from scrapy.exceptions import IgnoreRequest
 from scrapy.http import Headers, Response
 from scrapy.settings import BaseSettings
 from scrapy.utils.httpobj import urlparse_cached
 
+from .._adapter.control import keeps_header
 from .._browser.documents import may_pass
 from .._lease.exit import Exit
 from .._page.crawl import Crawl
 from .._page.deadline import NO_DEADLINE, Deadline
 from .._page.page import Page
 from .._page.steps import Cursor
-from .._pool import LOGIN_HEADERS, Ticket
+from .._pool import Ticket
 from .._responses.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
 from .._responses.outcome import Outcome, Result
 from .._responses.proxy_errors import TunnelFailure
@@ -41,6 +43,8 @@ from .slots import Place, Slots
 EXIT_IP = "lease_exit_ip"
 #: Key in `meta` of a request for which the cache has a ban page.
 REFRESH = "lease_refresh"
+#: Key in `meta` of a control request, with its URL.
+CONTROL_URL = "lease_control_url"
 _ABSENT = object()
 
 
@@ -56,8 +60,6 @@ class Download:
     deadline: Deadline = NO_DEADLINE
     was_sent: bool = False
     has_temporary_file: bool = False
-    #: Whether it is a control request that must not show the spider's login.
-    is_anonymous: bool = False
     #: Whether the handler has passed on the bytes of the body as they came. A browser does not.
     has_counted_body: bool = False
     #: What the response looks like, or what the rule has raised.
@@ -103,6 +105,14 @@ def _check_sticky_keys(settings: BaseSettings) -> None:
         )
 
 
+def _keep_anonymous(request: Request) -> None:
+    """Takes the headers out of a control request that middlewares have added, or drops it if they have done more."""
+    if (request.method, request.url, request.body) != ("GET", request.meta[CONTROL_URL], b""):
+        raise IgnoreRequest
+    for name in [name for name in request.headers if not keeps_header(name)]:
+        del request.headers[name]
+
+
 class Downloads:
     """Knows the lease of each request that is being downloaded.
 
@@ -118,7 +128,7 @@ class Downloads:
     So each override is seen only by the part of Scrapy for which it is meant, and never by the spider.
     """
 
-    def __init__(self, crawler: Crawler, crawl: Callable[[], Crawl], *, pace: bool, known_blocks: bool | None) -> None:
+    def __init__(self, crawler: Crawler, crawl: Callable[[], Crawl], *, known_blocks: bool) -> None:
         self._crawl = crawl
         settings = crawler.settings
         _check_sticky_keys(settings)
@@ -128,7 +138,7 @@ class Downloads:
         self._logins = Logins(self.handlers)
         self.slots = Slots(crawler)
         self.active: dict[Request, Download] = {}
-        self.reader = Reader(crawler, self._is_anonymous, pace=pace, known_blocks=known_blocks)
+        self.reader = Reader(crawler, self._is_control, known_blocks=known_blocks)
         #: The encoding of the proxy's login, if the spider has changed Scrapy's default, whose priority is 0.
         self._login_encoding = None
         if settings.getpriority("HTTPPROXY_AUTH_ENCODING"):
@@ -174,11 +184,10 @@ class Downloads:
         """
         if (download := self.active.get(request)) is None:
             return
-        if download.is_anonymous:
-            for name in LOGIN_HEADERS:
-                request.headers.pop(name, None)
+        if download.is_control:
+            _keep_anonymous(request)
         if download.is_control and request.meta.get(BODY_FILE):
-            # A control request must not overwrite the file of the page that it repeats.
+            # A control request must not overwrite the file of the page that has failed.
             request.meta[BODY_FILE] = True
             download.has_temporary_file = True
         if request.meta.get("proxy") or self.handlers.browser(request):
@@ -203,9 +212,9 @@ class Downloads:
         if response is not download.response or response.status != download.outcome.status:
             self._record_outcome(download, request, response)
 
-    def _is_anonymous(self, request: Request) -> bool:
+    def _is_control(self, request: Request) -> bool:
         download = self.active.get(request)
-        return download is not None and download.is_anonymous
+        return download is not None and download.is_control
 
     def _may_pass(self, request: Request, response: Response) -> bool:
         """Whether a browser should wait, because the response may be a challenge that its own script passes."""

@@ -3,12 +3,11 @@
 The page asks for one step after the other, and the download's `Cursor` passes our answers back:
 
 1. `Send` is answered by `collect_evidence` or `collect_evidence_of_error`, before any middleware sees the result.
-2. Each `Check` is answered there too. It may be a control request, which repeats a good page to test the exit.
+2. Each `Check` is answered there too. It may be a control request, which tests the exit.
 3. `Confirm` is answered by `last_step`, when the result has reached our middleware. `Done` then has the decision.
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 
 from scrapy import Request
@@ -16,16 +15,16 @@ from scrapy.crawler import Crawler
 from scrapy.http import Response
 from scrapy.http.request import NO_CALLBACK
 
-from .._adapter import front_page
+from .._adapter import control
 from .._page.case import Sent
 from .._page.deadline import Deadline
-from .._page.steps import AnonymousControl, Check, CloseIdleConnections, Confirm, Control, Done, Final, Send, Wait
+from .._page.steps import Check, CloseIdleConnections, Confirm, Control, Done, Final, Send, Wait
 from .._pool import Pool, Ticket
 from .._responses.outcome import Outcome, Result
 from .._responses.proxy_errors import record_failure
 from .browser import is_navigation_error, without_actions
 from .cookies import Cookies
-from .download import Download, Downloads
+from .download import CONTROL_URL, Download, Downloads
 from .futures import without_blocking
 from .repeats import Repeats
 from .stop import Stop
@@ -89,37 +88,44 @@ class Investigation:
             case CloseIdleConnections():
                 self._downloads.connections.close_unused()
                 return None
-            case Control(ticket, request):
+            case Control(ticket, path, waits_for_turn):
+                request = _control_request(failed, path)
+
+                def gives_up() -> bool:
+                    return self._stop.gives_up(request) or deadline.has_passed
+
                 with self._downloads.contexts.without_counting(download.browser, failed):
-                    turn = self._pool().wait_turn(ticket, lambda: self._stop.gives_up(request) or deadline.has_passed)
-                    has_turn = await without_blocking(turn)
-                    if not has_turn:
+                    if waits_for_turn and not await without_blocking(self._pool().wait_turn(ticket, gives_up)):
                         return None
-                    control = await self._download_control(request, ticket, deadline)
-                    return None if deadline.has_passed else control
-            case AnonymousControl(ticket, request, asks_for_front_page):
-                anonymous = _control_request(_front_page(request) if asks_for_front_page else request)
-                anonymous.meta["dont_merge_cookies"] = True
-                return await self._download_control(anonymous, ticket, deadline, is_anonymous=True)
+                    outcome = await self._download_control(request, ticket, deadline)
+                    return None if deadline.has_passed else outcome
+
+    def sends_login(self, request: Request) -> bool:
+        return self._cookies.sends_login(request)
 
     def is_network_error(self, exception: Exception) -> bool:
         return isinstance(exception, self._network_errors) or is_navigation_error(exception)
 
     def _sent(self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool = True) -> Sent:
         may_repeat = may_repeat and self._repeats.may_repeat(request, outcome)
-        return Sent(request, request.method, outcome, may_repeat, in_browser=download.browser is not None)
+        return Sent(request.method, outcome, may_repeat, in_browser=download.browser is not None)
 
-    async def _download_control(
-        self, request: Request, ticket: Ticket, deadline: Deadline, *, is_anonymous: bool = False
-    ) -> Outcome:
-        """Sends a control request through all middlewares, so that it has the cookies and obeys DOWNLOAD_DELAY."""
-        download = Download(ticket, self._downloads.place_of(request), deadline=deadline, is_anonymous=is_anonymous)
+    async def _download_control(self, request: Request, ticket: Ticket, deadline: Deadline) -> Outcome | None:
+        """Sends a control request through all middlewares, so that it obeys robots.txt. Returns None if one objects."""
+        download = Download(ticket, self._downloads.place_of(request), deadline=deadline)
         self._downloads.start(request, download)
         self._count("control_requests")
-        with suppress(Exception):
+        outcome = Outcome(Result.ERROR)
+        try:
             await self._crawler.engine.download_async(request)
+        except Exception as error:
+            if self.is_network_error(error):
+                record_failure(error, download.failure_at_proxy)
+                outcome = self._downloads.reader.read_error(error, ticket.exit)
         self._downloads.finish(request)
-        return download.outcome if isinstance(download.outcome, Outcome) else Outcome(Result.ERROR)
+        if not download.was_sent:
+            return None
+        return download.outcome if isinstance(download.outcome, Outcome) else outcome
 
     def last_step(self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool) -> Done:
         """Answers the remaining steps of the attempt, and returns the last one, which has the page's decision."""
@@ -133,16 +139,14 @@ class Investigation:
         if outcome is not investigated and outcome != investigated:
             changed = self._sent(request, download, outcome, may_repeat=may_repeat)
         login_sign = self._cookies.sign_of(request, download.response, outcome)
-        cursor.answer(Final(login_sign, partial(_control_request, request), changed))
+        cursor.answer(Final(login_sign, changed))
         return cursor.expect(Done)
 
 
-def _control_request(request: Request) -> Request:
-    meta = without_actions(request.meta) | dict.fromkeys(["dont_cache", "dont_retry", "dont_redirect"], True)
-    return request.replace(meta=meta, callback=NO_CALLBACK, errback=None, cb_kwargs={}, cookies={})
-
-
-def _front_page(request: Request) -> Request:
-    """Returns a request for the front page. It is no subclass of Request, which may add a body or headers again."""
-    headers = {name: values for name, values in request.headers.items() if front_page.keeps_header(name)}
-    return Request(front_page.url_of(request.url), headers=headers, meta=request.meta)
+def _control_request(failed: Request, path: str) -> Request:
+    """Returns a plain Request, because a subclass may add a body or headers again."""
+    url = control.url_of(failed.url, path)
+    headers = {name: values for name, values in failed.headers.items() if control.keeps_header(name)}
+    meta = without_actions(failed.meta) | {CONTROL_URL: url}
+    meta |= dict.fromkeys(["dont_cache", "dont_retry", "dont_redirect", "dont_merge_cookies"], True)
+    return Request(url, NO_CALLBACK, headers=headers, meta=meta)

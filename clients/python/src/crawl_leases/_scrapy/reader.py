@@ -22,15 +22,13 @@ from .tunnels import explain_unwatched
 
 
 class Reader:
-    def __init__(
-        self, crawler: Crawler, is_anonymous: Callable[[Request], bool], *, pace: bool, known_blocks: bool | None
-    ) -> None:
-        """`is_anonymous` says whether a request is our own test of an exit, sent without the spider's login."""
-        self._is_anonymous = is_anonymous
+    def __init__(self, crawler: Crawler, is_control: Callable[[Request], bool], *, known_blocks: bool) -> None:
+        """`is_control` says whether a request is our own test of an exit."""
+        self._is_control = is_control
         settings = crawler.settings
         banned = _status_codes(settings, "CRAWL_LEASES_BANNED_STATUS")
         rate_limited = _status_codes(settings, "CRAWL_LEASES_RATE_LIMITED_STATUS")
-        self._codes = StatusCodes.of(banned, rate_limited, paces=pace, known_blocks=known_blocks)
+        self._codes = StatusCodes.of(banned, rate_limited, known_blocks=known_blocks)
         rule = settings.get("CRAWL_LEASES_RULE")
         self._rule: Callable[[Response], object] | None = load_object(rule) if rule else None
         self._decompression: HttpCompressionMiddleware | None = None
@@ -71,9 +69,9 @@ class Reader:
         try:
             return self._rule(decompressed(self._decompression_for_rule, request, response.replace(request=request)))
         except Exception as error:
-            # The status code decides if the rule wants the body of a large file, or does not expect an anonymous page.
+            # The status code decides if the rule wants the body of a large file, or does not expect the front page.
             wants_file = isinstance(error, AttributeError | NotSupported) and file_of(response)
-            if wants_file or self._is_anonymous(request):
+            if wants_file or self._is_control(request):
                 return None
             raise
 

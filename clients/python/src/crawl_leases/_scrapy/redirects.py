@@ -22,9 +22,9 @@ from scrapy.crawler import Crawler
 
 from .._blocks.unknown import host_and_path
 from .._page.case import SAFE_METHODS
-from .._page.known_pages import REFUSED_PAGES
 from .._page.page import Page
 from .._page.redirects import RedirectChain
+from .._page.refused_paths import REFUSED_PAGES
 from .._pool import Ticket
 from .._responses.outcome import REFUSALS, Outcome
 from .download import REFRESH

@@ -15,8 +15,6 @@ class Repeats:
     retry_times: int
     #: The setting RETRY_ENABLED.
     retries_errors: bool
-    #: The setting CRAWL_LEASES_PACE.
-    pace: bool
 
     def has_retry_left(self, request: Request, page: Page, outcome: Outcome) -> bool:
         return page.progress.retries < self.retry_times and self.may_repeat(request, outcome)
@@ -34,6 +32,6 @@ class Repeats:
 
     def may_have_effect(self, request: Request, outcome: Outcome) -> bool:
         """Whether the site may have carried out a POST that has failed. RetryMiddleware then decides about a retry."""
-        if not self.pace or request.method in IDEMPOTENT or outcome.was_not_sent:
+        if request.method in IDEMPOTENT or outcome.was_not_sent:
             return False
         return outcome.result != Result.OK and not outcome.was_turned_away

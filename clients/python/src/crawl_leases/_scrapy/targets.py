@@ -38,10 +38,9 @@ class SiteBlocked(NoProxyAvailable, IgnoreRequest):
 
 
 class Targets:
-    def __init__(self, handlers: Handlers, ttl: int, *, pace: bool) -> None:
+    def __init__(self, handlers: Handlers, ttl: int) -> None:
         self._handlers = handlers
         self._ttl = ttl
-        self._pace = pace
         #: The hosts, with their pool, for which the target lists need a lease that names the host.
         self._named_hosts: OrderedDict[tuple[Source, str], None] = OrderedDict()
         #: The pools that have https:// proxies, which the download handler cannot use for https:// sites.
@@ -53,7 +52,7 @@ class Targets:
         """Returns the kind of lease for this request."""
         host = _host(request)
         target = host if (source, host) in self._named_hosts else _domain(host)
-        wanted = wanted_for(source, target, account, self._ttl, self._pace)
+        wanted = wanted_for(source, target, account, self._ttl)
         if source in self._pools_with_tls and self._handlers.needs_plain_proxy(request):
             return replace(wanted, schemes=("http",))
         return wanted

@@ -52,7 +52,7 @@ class Tickets:
         self._has_waited_enough = has_waited_enough
         self._count = count
 
-    async def take_suitable(self, request: Request, page: Page) -> tuple[Cursor, Ticket | None]:
+    async def take_suitable(self, request: Request, page: Page, *, sends_login: bool) -> tuple[Cursor, Ticket | None]:
         """Begins an attempt, and waits for a ticket. If no proxy suits, it asks for another kind of lease.
 
         The ticket is None if the page's deadline has passed, a stop gives it up, or it has waited long enough.
@@ -60,7 +60,7 @@ class Tickets:
         can_retry = request.method in IDEMPOTENT and not request.meta.get("dont_retry")
         while True:
             wanted = page.wanted
-            cursor = Cursor(page.attempt(can_retry=can_retry))
+            cursor = Cursor(page.attempt(can_retry=can_retry, sends_login=sends_login))
             try:
                 ticket = await self._take(request, page, cursor.expect(Acquire))
             except LeaseError as error:

@@ -1,0 +1,75 @@
+"""Tests the exit of a failed attempt with a control request. `_rule/controls.py` says what its answer proves."""
+
+from dataclasses import replace
+from time import monotonic
+from typing import NamedTuple
+
+from .._responses.outcome import Outcome, Result
+from .._rule.attempt import Attempt
+from .._rule.controls import ControlPage, Opinion
+from . import comparison
+from .case import Case, attempt_of
+from .judge import Judge
+from .steps import Control, Steps
+
+
+class _Answer(NamedTuple):
+    outcome: Outcome
+    attempt: Attempt
+
+
+def test_exit(case: Case, judge: Judge, host: str | None) -> Steps[Outcome | None]:
+    """Returns what the exit has got, or None if that shows nothing. `host` is the page's, if leases serve several."""
+    controls = case.memory.host.controls
+    answer = yield from _ask(case, controls.page)
+    if answer is None:
+        return None
+    with case.crawl.lock:
+        failure = attempt_of(case, case.outcome)
+        controls.note(answer.attempt)
+        needs_second_opinion = judge.needs_second_opinion(case, answer.attempt)
+    if needs_second_opinion:
+        answer = yield from _second_opinion(case, failure, answer, host)
+    if case.outcome.result != Result.OK and controls.proves_nothing(failure, answer.attempt):
+        _count_unused(case, answer)
+        return None
+    return answer.outcome
+
+
+def _second_opinion(case: Case, failure: Attempt, front: _Answer, host: str | None) -> Steps[_Answer]:
+    """Asks for a missing page, and returns the answer that counts."""
+    controls = case.memory.host.controls
+    missing = yield from _ask(case, ControlPage.MISSING)
+    if missing is None:
+        return front
+    with case.crawl.lock:
+        opinion = controls.weigh(failure, front.attempt, missing.attempt)
+    was_served = missing.outcome.result == Result.OK
+    if opinion is Opinion.NEEDS_OTHER_EXIT:
+        test = comparison.request_for(ControlPage.MISSING)
+        others = yield from comparison.ask_other_exits(case, test, host, comparison.is_served)
+        was_served = any(map(comparison.is_served, others))
+        opinion = Opinion.OVERRULES if was_served else Opinion.AGREES
+    if opinion is Opinion.AGREES:
+        _count_unused(case, missing)
+        return front
+    with case.crawl.lock:
+        controls.use_missing_page(was_served=was_served)
+    _count_unused(case, front)
+    return missing
+
+
+def _ask(case: Case, page: ControlPage) -> Steps[_Answer | None]:
+    outcome: Outcome | None = yield Control(case.ticket, comparison.path_of(page), waits_for_turn=True)
+    if outcome is None:
+        return None
+    if case.redirects_to_refusal and outcome.redirect == case.outcome.redirect:
+        outcome = replace(case.outcome, result=Result.BANNED)  # This redirect is how the site bans.
+    elif case.redirected and outcome.redirect == case.address.host_and_path:
+        outcome = replace(case.outcome, redirect=outcome.redirect)  # It would fail in the same way as the page.
+    return _Answer(outcome, replace(attempt_of(case, outcome), ended=monotonic()))
+
+
+def _count_unused(case: Case, answer: _Answer) -> None:
+    """Counts a request whose answer the judge does not get."""
+    case.crawl.pool.reports.count(case.ticket, **{answer.outcome.counted_as: 1})
