@@ -1,6 +1,7 @@
 """The benchmark `failures` of benches/README.md: python -m crawls.failures
 
 Each seed draws a case at random: a site and proxies that fail in some way. Our client and round robin then crawl it.
+So do requests and fetch, which stand for the engine in Python and for that in the forwarder.
 Gates and goals are conditions for our crawl: a missed gate fails the benchmark, whereas a missed goal is only reported.
 
 Without an argument, this module starts a control plane with our servers, and runs itself there with the argument
@@ -21,9 +22,9 @@ from pathlib import Path
 from typing import Any
 
 from crawling import REPOSITORY
-from crawling.failures.cases import Case, draw
-from crawling.failures.crawl import Crawl, read_last_status, with_our_client, with_round_robin
-from crawling.failures.gates import judge
+from crawling.failures.cases import ENGINE_CLIENTS, Case, draw
+from crawling.failures.crawl import Crawl, read_last_status, with_each_client, with_our_client, with_round_robin
+from crawling.failures.gates import differ_in_requests, judge
 
 FOLDER = REPOSITORY / (os.environ.get("FAILURES_BENCH_DIR") or "target/bench/failures")
 DEFAULT_SEEDS = "0-59,10000-10019"
@@ -54,17 +55,19 @@ def _figures(crawl: Crawl) -> Row:
 
 
 def _measure(case: Case) -> Row:
-    """Crawls the case with our client and with round robin, and judges our crawl."""
+    """Crawls the case with our clients and with round robin, and judges our crawls."""
     folder = FOLDER / str(case.seed)
-    ours = with_our_client(case, folder / "ours", case.time_limit)
+    crawls = with_each_client(case, folder, case.time_limit)
+    ours = crawls[case.client]
     read_last_status(case, ours)
     round_robin = with_round_robin(case, folder / "round-robin", case.time_limit)
     unblocked = None
     if case.unblocked:
         unblocked = with_our_client(case.unblocked, folder / "unblocked", case.time_limit)
-    findings = judge(case, ours, round_robin, unblocked)
+    findings = judge(case, crawls, round_robin, unblocked)
     return {
         "ours": _figures(ours),
+        **{client: _figures(crawls[client]) for client in ENGINE_CLIENTS},
         "round robin": _figures(round_robin),
         "gates": [finding.text for finding in findings if finding.is_gate],
         "goals": [finding.text for finding in findings if not finding.is_gate],
@@ -97,7 +100,7 @@ def _failed_gates(row: Row) -> list[str]:
 
 def _line(seed: int, row: Row) -> str:
     parts = [f"seed {seed}: {draw(seed)}"]
-    for name in ("ours", "round robin", "release"):
+    for name in ("ours", *ENGINE_CLIENTS, "round robin", "release"):
         if name in row:
             parts.append("{}: {lost} lost, {seconds:.0f} s, {requests} requests".format(name, **row[name]))
     if gates := _failed_gates(row):
@@ -151,10 +154,19 @@ def _advantages_of_round_robin(row: Row) -> list[str]:
     return [f"{key} {peer[key]} against {ours[key]}" for key, share in shares.items() if peer[key] < share * ours[key]]
 
 
+def _different_requests(row: Row) -> list[str]:
+    """Returns the requests of each engine, if these differ by more than a half."""
+    requests = {client: row[client]["requests"] for client in ENGINE_CLIENTS if client in row}
+    if not requests or not differ_in_requests(*requests.values()):
+        return []
+    return [f"{count} with {client}" for client, count in requests.items()]
+
+
 def summary(rows: dict[int, Row]) -> str:
     sections = {
         "Failed gates": _failed_gates,
         "Missed goals": lambda row: row.get("goals"),
+        "The engines' requests differ by more than a half": _different_requests,
         "Round robin is better": _advantages_of_round_robin,
     }
     lines = []
@@ -164,7 +176,7 @@ def summary(rows: dict[int, Row]) -> str:
         lines += ["", f"{title}: {len(found)} of {len(rows)} cases"]
         lines += [f"- seed {seed} ({draw(seed)}): {'; '.join(texts)}" for seed, texts in found.items()]
     lines.append("")
-    for name in ("ours", "round robin"):
+    for name in ("ours", *ENGINE_CLIENTS, "round robin"):
         lost = [row[name]["lost"] for row in rows.values() if name in row]
         lines.append(f"Good pages lost, {name}: {sum(lost)}, in {sum(map(bool, lost))} of {len(lost)} cases")
     return "\n".join(

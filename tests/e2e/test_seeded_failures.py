@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from crawling.failures import answers
-from crawling.failures.cases import BLOCK_SEEDS, CLIENTS, draw
-from crawling.failures.crawl import with_our_client, with_round_robin
+from crawling.failures.cases import BLOCK_SEEDS, CLIENTS, Case, draw
+from crawling.failures.crawl import Crawl, with_each_client, with_our_client, with_round_robin
 from crawling.failures.gates import judge
 from crawling.system import objects, wait_for
 
@@ -20,15 +20,20 @@ pytestmark = pytest.mark.group("more-crawls")
 TIME_LIMIT = 300
 
 
-def check(seed: int, folder: Path) -> None:
+def described_case(seed: int, description: str) -> Case:
     case = draw(seed)
-    ours = with_our_client(case, folder / "ours", TIME_LIMIT)
+    assert str(case).startswith(description), "the seed draws another case now; choose a new one"
+    return case
+
+
+def check(case: Case, crawls: dict[str, Crawl], folder: Path) -> None:
     round_robin = with_round_robin(case, folder / "round-robin", TIME_LIMIT)
-    findings = judge(case, ours, round_robin)
+    findings = judge(case, crawls, round_robin)
     failed_gates = [finding.text for finding in findings if finding.is_gate and not finding.is_about_time]
     details = f"{case}; the logs are in {folder}"
-    assert ours.lost == 0, details
-    assert not ours.was_stopped, details
+    for client, crawl in crawls.items():
+        assert crawl.lost == 0, f"{client}: {details}"
+        assert not crawl.was_stopped, f"{client}: {details}"
     assert failed_gates == [], details
     wait_for("the release of all leases", lambda: not objects("proxyleases"))
 
@@ -44,17 +49,25 @@ def check(seed: int, folder: Path) -> None:
     ids=["flaky-proxies", "dead-host", "closed-host", "block-page"],
 )
 def test_a_case_passes_its_gates(seed: int, description: str, tmp_path: Path) -> None:
-    assert str(draw(seed)).startswith(description), "the seed draws another case now; choose a new one"
-    check(seed, tmp_path)
+    case = described_case(seed, description)
+    check(case, {case.client: with_our_client(case, tmp_path / case.client, TIME_LIMIT)}, tmp_path)
 
 
 @pytest.mark.group("node")
 @pytest.mark.needs("npm")
-def test_a_case_passes_its_gates_in_node(tmp_path: Path) -> None:
-    seed = 61
-    case = draw(seed)
-    assert case.client == "fetch" and case.vendor_outage, "the seed draws another case now; choose a new one"
-    check(seed, tmp_path)
+@pytest.mark.parametrize(
+    ("seed", "description"),
+    [
+        (61, "fetch, https, rotating gateway; site: refuses nothing; proxies: 407 TRAFFIC_EXHAUSTED"),
+        (25, "fetch, https, 4 exits; site: cut connections for 27% of the exits; proxies: 407"),
+        (22, "fetch, http, 4 exits; site: 30% of the pages forbidden; proxies: 25% are flaky"),
+        (10008, "fetch, https, 10 exits; site: 200 Blocked ebay for 30% of the exits"),
+    ],
+    ids=["vendor-outage", "outage-and-banned-exit", "forbidden-pages", "known-block"],
+)
+def test_both_engines_pass_the_gates_of_a_case(seed: int, description: str, tmp_path: Path) -> None:
+    case = described_case(seed, description)
+    check(case, with_each_client(case, tmp_path, TIME_LIMIT), tmp_path)
 
 
 def test_twenty_seeds_cover_each_gate_for_blocks_with_each_client() -> None:

@@ -18,6 +18,8 @@ from . import answers
 from .answers import Answer, Software
 
 CLIENTS = ("scrapy", "requests", "fetch", "curl_cffi", "async curl_cffi")
+#: A client of the engine in Python, and one of the engine in the forwarder. Both crawl every case.
+ENGINE_CLIENTS = ("requests", "fetch")
 #: These seeds draw from BLOCK_THEMES, and all others from THEMES. Lower seeds use only the first three CLIENTS.
 BLOCK_SEEDS = range(10_000, 20_000)
 #: The kinds of pool. A list is named by its number of exits.

@@ -12,9 +12,9 @@ import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 from typing import IO, Any
@@ -24,7 +24,7 @@ from crawl_leases._kube.api import GROUP_VERSION
 from .. import CLIENT_SOURCE, TESTING
 from ..node import write_program
 from ..system import LIST_LABEL, TIMEOUT, administer, pod, reserve_port, wait_for
-from .cases import Case
+from .cases import ENGINE_CLIENTS, Case
 from .network import Network
 from .site import Entry, text_of
 
@@ -63,14 +63,29 @@ class Crawl:
     demand_times: list[float] = field(default_factory=list)
 
     @property
-    def lost(self) -> int:
-        """The number of pages that the crawl could have got, but has not.
+    def lost_pages(self) -> set[int]:
+        """The pages that the crawl could have got, but has not. They are numbered, because each crawl has new URLs.
 
         A page has arrived only if the site served it, and the program got exactly its text.
         """
         site = self.network.site
         texts = {url: result["text"] for url, result in self.results.items() if result.get("status") == 200}
-        return sum(url not in site.served or texts.get(url) != text_of(url) for url in site.good)
+        lost = {url for url in site.good if url not in site.served or texts.get(url) != text_of(url)}
+        return {number for number, url in enumerate(site.urls) if url in lost}
+
+    @property
+    def lost(self) -> int:
+        return len(self.lost_pages)
+
+    @property
+    def repeats(self) -> list[Entry]:
+        """The requests that have reached the site when the program already had their page.
+
+        A page that the site has served may have been cut on its way, so the site alone cannot tell. No program asks
+        for the front page, which a client may request as often as it tests an exit.
+        """
+        arrivals = {url: result["at"] for url, result in self.results.items() if result.get("text") == text_of(url)}
+        return [entry for entry in self.network.site.log if entry.at > arrivals.get(entry.target, math.inf)]
 
     @property
     def false_pages(self) -> int:
@@ -114,6 +129,12 @@ def with_our_client(case: Case, folder: Path, time_limit: float) -> Crawl:
             _run(crawl, job, environment, log, time_limit, lambda: _ask_server(case, crawl, pool))
         _ask_server(case, crawl, pool)
     return crawl
+
+
+def with_each_client(case: Case, folder: Path, time_limit: float) -> dict[str, Crawl]:
+    """Crawls the case with its own client and with one client of each engine. Each has a folder of its name."""
+    clients = dict.fromkeys([*ENGINE_CLIENTS, case.client])
+    return {client: with_our_client(replace(case, client=client), folder / client, time_limit) for client in clients}
 
 
 def read_last_status(case: Case, crawl: Crawl) -> None:
@@ -192,14 +213,16 @@ def _logs(crawl: Crawl, folder: Path) -> Iterator[IO[str]]:
             yield log
     finally:
         crawl.log = file.read_text(errors="replace")
-        _write_entries(folder / "site.log", network.site.log, network.site.now)
+        _write_entries(folder / "site.log", network.site.log, network.site.now, crawl.repeats)
         _write_entries(folder / "proxies.log", network.log, network.site.now)
         (folder / "pages.jsonl").write_text("".join(f"{json.dumps(page)}\n" for page in crawl.results.values()))
 
 
-def _write_entries(file: Path, entries: list[Entry], seconds_since_start: float) -> None:
+def _write_entries(file: Path, entries: list[Entry], seconds_since_start: float, repeats: Sequence[Entry] = ()) -> None:
     start = time.strftime("%X", time.localtime(time.time() - max(0, seconds_since_start)))
-    lines = [f"Seconds since {start}, exit, target and answer:", *sorted(entries, key=lambda entry: entry.at)]
+    lines = [f"Seconds since {start}, exit, target and answer:"]
+    for entry in sorted(entries, key=lambda entry: entry.at):
+        lines.append(f"{entry} (sent again after it had worked)" if entry in repeats else str(entry))
     file.write_text("".join(f"{line}\n" for line in lines))
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from ..web import SECRETS
 from . import answers
-from .cases import Case
+from .cases import ENGINE_CLIENTS, Case
 from .crawl import Crawl
 
 #: The seconds within which all pages of a closed host must have ended.
@@ -23,6 +23,8 @@ LEAST_CONCURRENCY = 8
 LEAST_RELATIVE_SPEED = 0.9
 #: The most attempts for a page that the site refuses, on average.
 MOST_ATTEMPTS = 2
+#: The most requests that one engine should send for each request of the other.
+MOST_RELATIVE_REQUESTS = 1.5
 #: How the libraries and the system say that nothing listens on a port.
 CONNECTION_REFUSED = r"connection ?(was )?refused|ECONNREFUSED"
 
@@ -34,12 +36,16 @@ class Finding(NamedTuple):
     is_about_time: bool = False
 
 
-def judge(case: Case, ours: Crawl, round_robin: Crawl, unblocked: Crawl | None = None) -> list[Finding]:
-    """Returns the findings for our crawl. `unblocked` is the same crawl through only the exits that are not blocked.
+def judge(case: Case, crawls: dict[str, Crawl], round_robin: Crawl, unblocked: Crawl | None = None) -> list[Finding]:
+    """Returns the findings for our crawls, which are listed by client. Most gates concern the case's own client.
 
-    The benchmark compares with the last release separately, because that needs another system.
+    `unblocked` is that client's crawl through only the exits that are not blocked. The benchmark compares with the
+    last release separately, because that needs another system.
     """
-    findings = [*_every_case(case, ours, round_robin)]
+    ours = crawls[case.client]
+    findings = [*_every_case(case, ours, round_robin), *_every_client(crawls)]
+    if crawls.keys() >= set(ENGINE_CLIENTS):
+        findings += _both_engines(crawls)
     if not case.site_traits:
         findings += _site_that_refuses_nothing(case, ours, round_robin)
     if case.vendor_outage:
@@ -54,6 +60,11 @@ def judge(case: Case, ours: Crawl, round_robin: Crawl, unblocked: Crawl | None =
     if case.forbidden_share and len(case.site_traits) == 1:
         findings += _only_forbidden_pages(ours)
     return findings
+
+
+def differ_in_requests(first: int, second: int) -> bool:
+    """Whether one of two engines has sent clearly more requests than the other."""
+    return max(first, second) > MOST_RELATIVE_REQUESTS * min(first, second)
 
 
 def _missed_time_goal(text: str) -> Finding:
@@ -71,7 +82,7 @@ def _working_exits_in_cooldown(crawl: Crawl) -> set[str]:
 
 
 def _every_case(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding]:
-    """Checks that no page is lost, that both crawlers end well, and that no password is shown."""
+    """Checks that no page is lost, that round robin ends well, and that no password is shown."""
     if ours.lost > round_robin.lost:
         yield Finding(f"pages lost: {ours.lost}, more than with round robin")
     elif ours.lost:
@@ -79,11 +90,27 @@ def _every_case(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding
         yield Finding(f"pages lost: {ours.lost}", is_gate=must_lose_no_page)
     if ours.was_stopped and not case.closed:
         yield _missed_time_goal("stopped at the time limit")
-    for name, crawl in (("our crawler", ours), ("round robin", round_robin)):
-        if crawl.exit_status:
-            yield Finding(f"{name} ended with status {crawl.exit_status}")
+    if round_robin.exit_status:
+        yield Finding(f"round robin ended with status {round_robin.exit_status}")
     if any(secret in text for secret in SECRETS for text in (ours.log, str(ours.results))):
         yield Finding("the proxy's password is in the log or in an error")
+
+
+def _every_client(crawls: dict[str, Crawl]) -> Iterator[Finding]:
+    """Checks that each crawler ends well, and sends no request again after it has worked."""
+    for client, crawl in crawls.items():
+        if crawl.exit_status:
+            yield Finding(f"{client} ended with status {crawl.exit_status}")
+        if crawl.repeats:
+            yield Finding(f"requests that {client} sent again after they had worked: {len(crawl.repeats)}")
+
+
+def _both_engines(crawls: dict[str, Crawl]) -> Iterator[Finding]:
+    """Checks that the engine in Python and that in the forwarder lose the same pages."""
+    python, forwarder = (crawls[client] for client in ENGINE_CLIENTS)
+    if python.lost_pages != forwarder.lost_pages:
+        counts = " and ".join(f"{crawls[client].lost} with {client}" for client in ENGINE_CLIENTS)
+        yield Finding(f"the engines lost different pages: {counts}")
 
 
 def _site_that_refuses_nothing(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding]:
@@ -143,8 +170,7 @@ def _known_block(case: Case, ours: Crawl, unblocked: Crawl | None) -> Iterator[F
     is_named = block.code in ours.log or block.title in ours.log
     if was_met and not is_named:
         yield Finding(f"the log does not name {block.code}")
-    # If every exit is blocked, most clients hand over the last response, so that a program can answer it.
-    if ours.false_pages and not case.closed:
+    if ours.false_pages:
         yield Finding(f"block pages as data: {ours.false_pages}")
     if unblocked:
         speed = unblocked.seconds / ours.seconds
@@ -182,7 +208,7 @@ def _broad_crawl(ours: Crawl, round_robin: Crawl) -> Iterator[Finding]:
 
 
 def _only_forbidden_pages(ours: Crawl) -> Iterator[Finding]:
-    """Checks that a forbidden page costs few requests, including those that repeat a good page to test an exit."""
+    """Checks that a forbidden page costs few requests, including those that test an exit."""
     site = ours.network.site
     cost = (len(site.log) - len(site.served)) / len(site.forbidden)
     goal_for_cost = 2.5
