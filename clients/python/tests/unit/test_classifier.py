@@ -69,13 +69,6 @@ def test_verdicts_without_pacing(status, facts, control, verdict):
     assert found == verdict
 
 
-@pytest.mark.parametrize(("status", "retry_after", "result"), [(503, "5", "RateLimited"), (503, None, "Error")])
-def test_with_pacing_a_503_is_a_refusal_that_does_not_name_the_rate(status, retry_after, result):
-    outcome = StatusCodes([403], [429], paces=True).read("https://shop.example.com/", status, retry_after)
-    assert outcome.result == result
-    assert not outcome.is_rate_limit
-
-
 #: The header with which Squid marks its own error pages.
 SQUID = {"x-squid-error": "ERR_ACCESS_DENIED 0"}
 

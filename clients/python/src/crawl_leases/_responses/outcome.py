@@ -183,14 +183,13 @@ class StatusCodes:
         return cls(banned, rate_limited, paces, known_blocks, explicit)
 
     def read(
-        self, url: str, status: int, retry_after: str | None, ruling: object = None, location: str | None = None
+        self, url: str, status: int, retry_after: int | None, ruling: object = None, location: str | None = None
     ) -> Outcome:
         """Reads a response by its status and the `ruling` alone."""
         if ruling and ruling not in list(Result):
             raise ConfigurationError(
                 f'a rule must return "Banned", "RateLimited", "Error", "OK" or None, but it returned {ruling!r}'
             )
-        seconds = retry_after_seconds(retry_after)
         may_be_outage = False
         has_tls = not url.startswith("http:")
         if status == 407:
@@ -201,7 +200,7 @@ class StatusCodes:
             result = Result.RATE_LIMITED
         elif status in self.banned:
             result = Result.BANNED
-        elif status == 503 and seconds is not None:
+        elif status == 503 and retry_after is not None:
             result = Result.RATE_LIMITED
             may_be_outage = True
         elif not has_tls and (status == 402 or 500 <= status < 600):
@@ -214,7 +213,7 @@ class StatusCodes:
         redirect = host_and_path(url, location) if location and status in REDIRECTS else None
         is_error_page = result == Result.ERROR and status != 407 and not ruling
         is_from_site = is_error_page and has_tls
-        return Outcome(result, status, seconds, redirect, may_be_outage, is_from_site, answer=f"status {status}")
+        return Outcome(result, status, retry_after, redirect, may_be_outage, is_from_site, answer=f"status {status}")
 
     def wants_body(self, status: int, headers: Mapping[str, str]) -> bool:
         """Whether the body of this response could show a known or an unknown block."""
@@ -235,7 +234,8 @@ class StatusCodes:
 
         `body` is whole and decompressed. `final_url` is set if the library has already followed a redirect.
         """
-        outcome = self.read(url, status, headers.get("retry-after"), ruling, headers.get("location"))
+        retry_after = retry_after_seconds(headers.get("retry-after"), date=headers.get("date"))
+        outcome = self.read(url, status, retry_after, ruling, headers.get("location"))
         if self._may_be_block(url, status, headers, ruling):
             as_block = _read_known_block(outcome, url, status, headers, body, final_url)
             if as_block is not None:
