@@ -92,12 +92,6 @@ export function marked<R, T>(reply: Reply<T>, chain: R[], block?: Block): Loaded
   return { ...reply, chain, block: block?.name };
 }
 
-/** Returns the seconds in a `Retry-After`, which is a number or a date. */
-export function parseRetryAfter(header: string): number | undefined {
-  const seconds = /^\d+(\.\d+)?$/.test(header) ? Number(header) : (Date.parse(header) - Date.now()) / 1000;
-  return seconds >= 0 && seconds < 2 ** 31 ? Math.ceil(seconds) : undefined;
-}
-
 /**
  * Returns the new cookies that a refusal sets, because the site may serve a request that sends them back. The cookies
  * of a known block page are left out, because it sets them for other reasons.

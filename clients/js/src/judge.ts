@@ -1,13 +1,14 @@
 // Makes one attempt for the loop in turns.ts, and judges whether its response is good or a refusal.
 //
 // A "rule" is the user's function that recognises bans. An "anonymous" request has no login, and only compares exits.
-import { type Attempt, isRefusal, parseRetryAfter, type Reply, resultOf } from "./attempt.js";
+import { type Attempt, isRefusal, type Reply, resultOf } from "./attempt.js";
 import type { Block } from "./block-table.js";
 import { findBlock, type Head } from "./blocks.js";
 import type { Deadline } from "./deadline.js";
 import { BadUrlError, FATAL_REASONS, forwarderError, LeaseError, type Turn } from "./forwarder.js";
 import { check, type LeaseOptions, RESULTS, type Result } from "./options.js";
 import type { Sender } from "./page-state.js";
+import { parseRetryAfter } from "./retry-after.js";
 
 /** `result` is missing if only the status has decided. */
 export type Judgement = { isGood: boolean; result?: Result; block?: Block };
@@ -67,7 +68,7 @@ export class Judge {
     const { status, headers } = reply;
     const { isGood, result, block } = turn.anonymous ? this.#judgeAnonymous(reply) : this.judge(reply, behind);
     if (!isGood || turn.action === "Control") await sender.keepCookies?.(request, reply);
-    const retryAfterSeconds = block ? undefined : parseRetryAfter(`${headers["retry-after"]}`);
+    const retryAfterSeconds = block ? undefined : parseRetryAfter(headers);
     // A block page with a status such as 200 does not show that the site has left a POST undone.
     const hadNoEffect = block ? status === 403 || status === 429 : (result ?? resultOf(status)) !== "Error";
     return { reply, isGood, block, hadNoEffect, report: { result, httpStatus: status, retryAfterSeconds } };
