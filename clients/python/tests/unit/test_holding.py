@@ -25,11 +25,11 @@ OTHER: dict[str, Any] = json.loads(json.dumps(BOUND).replace('"lastToken": 5', '
 
 
 @pytest.mark.parametrize(
-    ("status", "reason", "token"),
-    [(403, "Forbidden", 5), (409, "LeaseExpired", 6), (404, "NotFound", 6)],
+    ("status", "reason", "name", "token"),
+    [(403, "Forbidden", "a", 5), (409, "LeaseExpired", "a", 6), (404, "NotFound", "a", 6), (404, "NotFound", "", 5)],
 )
 def test_another_proxy_is_leased_only_if_the_lease_has_ended(
-    tmp_path: Path, status: int, reason: str, token: int
+    tmp_path: Path, status: int, reason: str, name: str, token: int
 ) -> None:
     """The server refuses a renewal with this status and reason. `token` is that of the exit that is used afterwards."""
 
@@ -41,7 +41,7 @@ def test_another_proxy_is_leased_only_if_the_lease_has_ended(
         assert (await holding.next_exit()).token == token
         await holding.release()
 
-    refusal = {"message": "no", "reason": reason}
+    refusal = {"message": "no", "reason": reason, "details": {"name": name}}
     with fake_server((201, BOUND), (201, OTHER)) as server:
         server.batch_answers = [(201, {"items": [{"code": status, "body": refusal}]})]
         asyncio.run(hold(server.write_kubeconfig(tmp_path / "config", {"token": "t"})))

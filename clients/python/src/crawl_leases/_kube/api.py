@@ -193,7 +193,7 @@ class Api:
         try:
             await self._call("DELETE", f"/{name}", None, patience)
         except ApiError as error:
-            if error.status != 404:
+            if not is_object_missing(error):
                 raise
 
     async def wait_while_pending(self, lease: Lease) -> Lease:
@@ -348,14 +348,19 @@ def is_outage(error: BaseException) -> bool:
     return isinstance(error, ApiUnreachable) or (isinstance(error, ApiError) and error.status in TEMPORARY)
 
 
+def is_object_missing(error: object) -> bool:
+    """Whether the lease or another object does not exist. A 404 that names none is about the whole API."""
+    return isinstance(error, ApiError) and error.status == 404 and bool(error.name)
+
+
 def exceeds_quota(error: BaseException | None) -> bool:
     return isinstance(error, ApiError) and error.status == 403 and QUOTA_EXCEEDED in error.causes
 
 
 def _may_be_starting(error: LeaseError) -> bool:
     """Whether a kube-apiserver that does not know its roles or aggregated APIs yet could cause this error."""
-    is_refusal = isinstance(error, ApiError) and error.status in (401, 403, 404) and error.reason != "NotFound"
-    return is_refusal and not exceeds_quota(error)
+    is_refusal = isinstance(error, ApiError) and error.status in (401, 403, 404)
+    return is_refusal and not is_object_missing(error) and not exceeds_quota(error)
 
 
 def refusal(response: Response) -> ApiError:
@@ -375,7 +380,10 @@ def refusal(response: Response) -> ApiError:
     if reason != "NoProxyAvailable":
         fields = [cause["field"] for cause in listed if cause.get("field")]
         retry_after = _parse_seconds(response.headers.get("Retry-After", details.get("retryAfterSeconds")), 0)
-        return ApiError(response.status, reason, message, causes=causes, fields=fields, retry_after=retry_after)
+        name = str(details.get("name") or "")
+        return ApiError(
+            response.status, reason, message, causes=causes, fields=fields, retry_after=retry_after, name=name
+        )
     return NoProxyAvailable(message, causes, _parse_seconds(details.get("retryAfterSeconds"), DEFAULT_RETRY_AFTER))
 
 

@@ -25,7 +25,7 @@ from time import monotonic
 from typing import Any
 
 from .. import _background
-from .._kube.api import PATIENCE, Api, Lease, as_lease_error
+from .._kube.api import PATIENCE, Api, Lease, as_lease_error, is_object_missing
 from ..errors import ApiError, LeaseError
 from .delivery import REPORT_SECONDS, Delivery, outage_of
 from .downloads import Download
@@ -415,7 +415,7 @@ class Holding:
         except ApiError as error:
             if error.reason == "LeasePending":
                 self._change_exit(used)
-            elif error.status == 404 or error.reason in ("LeaseExpired", "LeaseRevoked"):
+            elif is_object_missing(error) or error.reason in ("LeaseExpired", "LeaseRevoked"):
                 log.info("lease %s has lost its proxy: %s", self._lease.name, error)
                 self._lease.note_ended()
                 self._change_lease()

@@ -19,7 +19,7 @@ from time import monotonic
 from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
-from .._kube.api import HTTP_STATUS, is_outage
+from .._kube.api import HTTP_STATUS, is_object_missing, is_outage
 from ..errors import ApiError, LeaseError
 from .exit import Exit
 from .pace import Gate, Pace, Refusal, Timekeeper
@@ -323,7 +323,7 @@ class Pacer:
             self._adopt(Pace.of(status))
 
     def _handle_failure(self, error: LeaseError) -> None:
-        if isinstance(error, ApiError) and error.reason == "NotFound":
+        if is_object_missing(error):
             self._holder.lose(self._exit)
             return
         level = logging.DEBUG

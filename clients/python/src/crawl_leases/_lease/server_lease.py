@@ -11,7 +11,7 @@ from time import monotonic
 from typing import Any
 
 from .. import _background
-from .._kube.api import PATIENCE, Api, Lease, is_outage
+from .._kube.api import PATIENCE, Api, Lease, is_object_missing, is_outage
 from ..errors import ApiError, LeaseError, NoProxyAvailable
 from . import single_requests
 from .create import Create
@@ -160,10 +160,8 @@ class ServerLease:
         try:
             async with asyncio.timeout(QUESTION_SECONDS):
                 lease = await self.api.get(used.lease_name)
-        except ApiError as error:
-            return error.status == 404
-        except (LeaseError, TimeoutError):
-            return False
+        except (LeaseError, TimeoutError) as error:
+            return is_object_missing(error)
         return lease.phase != "Bound" or Exit.of(lease, url="") != used
 
     # --- The end -------------------------------------------------------------------------------
