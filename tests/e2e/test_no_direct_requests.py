@@ -57,6 +57,24 @@ def test_impit_cannot_be_told_to_leave_out_the_proxy(shop):
     assert shop.visits == []
 
 
+@pytest.mark.group("slow")
+def test_a_lease_session_refuses_any_other_adapter_for_the_web(shop):
+    class Direct(requests.adapters.BaseAdapter):
+        def send(self, request, **arguments):
+            return requests.get(shop.http)
+
+        def close(self):
+            pass
+
+    with LeaseSession("six") as session:
+        session.mount("http://", Direct())
+        session.mount("own://", Direct())
+        with pytest.raises(ConfigurationError, match="the mounted Direct"):
+            session.get(shop.http)
+        assert shop.visits == []
+        assert session.get("own://page").ok
+
+
 def test_a_request_class_of_aiohttp_keeps_the_guard(shop):
     class Request(aiohttp.ClientRequest):
         DEFAULT_HEADERS = {"X-Class": "mine"}

@@ -17,7 +17,7 @@ _versions.require("requests")
 
 import urllib3
 from requests import PreparedRequest, Response, Session, exceptions
-from requests.adapters import BaseAdapter, HTTPAdapter
+from requests.adapters import BaseAdapter
 
 from ._adapter import front_page
 from ._adapter.adapter import Adapter, Options, run_blocking
@@ -283,6 +283,9 @@ class LeaseSession(Session):
 
     def get_adapter(self, url: str) -> BaseAdapter:
         adapter = super().get_adapter(url)
-        if isinstance(adapter, HTTPAdapter):
-            raise ConfigurationError("a mounted HTTPAdapter would send requests without a proxy: mount a LeaseAdapter")
+        # Libraries that mock requests replace this method of `Session`, and mount nothing.
+        is_foreign = adapter in self.adapters.values() and not isinstance(adapter, LeaseAdapter)
+        if is_foreign and url.lower().startswith(("http://", "https://")):
+            kind = type(adapter).__name__
+            raise ConfigurationError(f"the mounted {kind} might send requests without a proxy: mount a LeaseAdapter")
         return adapter
