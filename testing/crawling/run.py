@@ -15,8 +15,9 @@ HERE = Path(__file__).resolve().parent
 #: The interpreter that runs the spider. The tests of the oldest Scrapy replace it.
 PYTHON = sys.executable
 MIDDLEWARE = {"crawl_leases.scrapy.LeaseMiddleware": 740}
+ADDON = {"crawl_leases.scrapy.Addon": 0}
 SETTINGS = {
-    "DOWNLOADER_MIDDLEWARES": MIDDLEWARE,
+    "ADDONS": ADDON,
     "CRAWL_LEASES_POOL": "six",
     "CRAWL_LEASES_RULE": "crawling.spider.captcha",
     "CRAWL_LEASES_RAISE_PAGE_REFUSED": True,
@@ -28,8 +29,9 @@ SETTINGS = {
 class Run:
     """A running crawl of spider.py. Use it in a `with` statement, which waits for the end of the crawl."""
 
-    def __init__(self, folder, urls, **settings):
-        """`urls` has URLs, or pairs of a URL and its `meta`."""
+    def __init__(self, folder, urls, *, exit_status=0, **settings):
+        """`urls` has URLs, or pairs of a URL and its `meta`. Scrapy has to end with `exit_status`."""
+        self._exit_status = exit_status
         self._folder = folder
         (folder / "urls.json").write_text(json.dumps([(url, {}) if isinstance(url, str) else url for url in urls]))
         (folder / "settings.json").write_text(json.dumps(SETTINGS | settings))
@@ -52,7 +54,7 @@ class Run:
             if kind is None:
                 with suppress(subprocess.TimeoutExpired):
                     self.process.wait(300)
-                assert self.process.returncode == 0, self.log[-6000:]
+                assert self.process.returncode == self._exit_status, self.log[-6000:]
         finally:
             self.process.kill()
 

@@ -78,7 +78,7 @@ def test_a_ban_page_in_the_cache_is_fetched_again_and_not_reported(shop, tmp_pat
     """The first crawl runs without our middleware, and caches a 403. That says nothing about an exit of the second."""
     shop.policy = lambda visit: FORBIDDEN if len(shop.visits) == 1 else None
     urls = pages(shop.http, 1)
-    crawl(tmp_path, urls, HTTPCACHE_ENABLED=True, DOWNLOADER_MIDDLEWARES={})
+    crawl(tmp_path, urls, HTTPCACHE_ENABLED=True, ADDONS={})
     assert crawl(tmp_path, urls, HTTPCACHE_ENABLED=True).parsed == set(urls)
     assert cooldowns(shop) == set()
     assert ["Hello" in file.read_text() for file in tmp_path.rglob("response_body")] == [True]
@@ -123,8 +123,8 @@ def test_ctrl_c_ends_a_waiting_spider_and_the_job_continues_later(shop, tmp_path
     assert crawl(tmp_path, [], **settings).parsed == set(urls)
 
 
-def test_a_wrong_pool_closes_the_spider_with_one_message(shop, tmp_path):
-    run = crawl(tmp_path, pages(shop.http, 40), CRAWL_LEASES_POOL="sixx", ROBOTSTXT_OBEY=True)
+def test_a_wrong_pool_closes_the_spider_with_one_message(shop, tmp_path, exit_status=1):
+    run = crawl(tmp_path, pages(shop.http, 40), exit_status=exit_status, CRAWL_LEASES_POOL="sixx", ROBOTSTXT_OBEY=True)
     (error,) = [line for line in run.log.splitlines() if "ERROR:" in line]
     assert "sixx" in error
     assert "Traceback" not in run.log

@@ -144,7 +144,7 @@ def test_a_missing_private_name_causes_one_warning_and_changes_no_verdict(vendor
 
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
-@pytest.mark.parametrize("name", ["_get_handler", "context_wrappers"])
+@pytest.mark.parametrize("name", ["_get_handler", "context_wrappers", "browser_type_name"])
 def test_a_browser_sends_nothing_without_a_name_that_its_proxy_needs(shop, browser, tmp_path, name):  # noqa: F811
     lose_name(tmp_path, name)
     (result,) = crawl(tmp_path, [(shop.https, IN_BROWSER)], **browser).results.values()

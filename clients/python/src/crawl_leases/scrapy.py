@@ -1,8 +1,8 @@
-"""A downloader middleware for Scrapy. It sends each request through a leased proxy.
+"""A downloader middleware for Scrapy, and the add-on that enables it. It sends each request through a leased proxy.
 
 In settings.py:
 
-    DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
+    ADDONS = {"crawl_leases.scrapy.Addon": 0}
     CRAWL_LEASES_POOL = "eu"
 
 docs/reference/client-options.md lists all settings.
@@ -31,7 +31,6 @@ from scrapy.crawler import Crawler
 from scrapy.exceptions import IgnoreRequest
 from scrapy.http import Response
 from scrapy.settings import default_settings
-from scrapy.utils.defer import deferred_from_coro
 from scrapy.utils.httpobj import urlparse_cached
 from scrapy.utils.misc import load_object
 from twisted.internet.error import TimeoutError as TwistedTimeoutError
@@ -47,6 +46,7 @@ from ._pool import Pool, Ticket
 from ._private import scrapy as private
 from ._responses.outcome import REFUSALS, Outcome, Result
 from ._scrapy import options, scheduling
+from ._scrapy.addon import Addon as Addon
 from ._scrapy.advice import Advice
 from ._scrapy.download import EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy.futures import without_blocking
@@ -512,11 +512,10 @@ class LeaseMiddleware:
 
     def _close_spider(self, error: LeaseError) -> None:
         if not self._stop.has_failed:
-            self._stop.fail()
             name = "CRAWL_LEASES_SELECTOR" if isinstance(self._source, tuple) else "CRAWL_LEASES_POOL"
             value = self._crawler.settings.get(name)
             log.error("the spider is closed, because it cannot lease proxies (%s=%r): %s", name, value, error)
-            deferred_from_coro(self._crawler.engine.close_spider_async(reason="crawl_leases_error"))
+            self._stop.fail()
 
 
 def _is_about_one_request(error: LeaseError) -> bool:

@@ -65,26 +65,16 @@ class OwnDownload(HTTP11DownloadHandler):
         return Response(request.url)
 
 
-def test_an_unknown_handler_causes_one_warning(caplog):
-    middleware()  # It may warn about the version of Scrapy.
-    caplog.clear()
+def test_an_unknown_handler_is_refused_unless_it_is_allowed():
     middleware(DOWNLOAD_HANDLERS={"https": Renamed})
-    assert not [record for record in caplog.records if record.name == "crawl_leases"]
-    middleware(DOWNLOAD_HANDLERS={"https": OwnDownload})._needs_lease(Request(URL))
-    (warning,) = [record for record in caplog.records if record.name == "crawl_leases"]
-    assert warning.levelname == "WARNING"
-    assert f"add '{__name__}.OwnDownload' to" in warning.message
-
-
-def test_with_a_list_of_allowed_handlers_all_others_are_refused():
     path = f"{__name__}.OwnDownload"
     with pytest.raises(ConfigurationError, match=f"add '{path}' to CRAWL_LEASES_ALLOWED_HANDLERS"):
-        middleware(DOWNLOAD_HANDLERS={"https": OwnDownload}, CRAWL_LEASES_ALLOWED_HANDLERS=[])
+        middleware(DOWNLOAD_HANDLERS={"https": OwnDownload})
     middleware(DOWNLOAD_HANDLERS={"https": OwnDownload}, CRAWL_LEASES_ALLOWED_HANDLERS=[path])
 
 
-def test_an_unknown_named_handler_has_to_be_allowed_also_if_a_scheme_uses_it():
-    settings = {"DOWNLOAD_HANDLERS": {"https": OwnDownload}, "DOWNLOAD_HANDLERS_BY_NAME": {"own": OwnDownload}}
+def test_an_unknown_named_handler_has_to_be_allowed():
+    settings = {"DOWNLOAD_HANDLERS_BY_NAME": {"own": OwnDownload}}
     request = Request(URL, meta={"download_handler": "own"})
     with pytest.raises(ConfigurationError, match="the download handler for own"):
         middleware(**settings)._needs_lease(request)

@@ -14,6 +14,7 @@ from scrapy import Request
 from . import Feature
 
 CONTEXTS = Feature("scrapy-playwright", "this request cannot get a browser context with its proxy")
+LAUNCHING = Feature("scrapy-playwright", "the WebRTC of this request's browser cannot be kept on its proxy")
 OWN_LOOP = Feature("scrapy-playwright", "unused pages and contexts may stay open on Windows")
 RELOADS = Feature("scrapy-playwright", "a challenge counts as a refusal even if its page would reload itself")
 FULL_BROWSER = Feature("scrapy-playwright", "requests may wait for each other when the browser is at its limits")
@@ -26,6 +27,12 @@ def open_contexts(handler: Any) -> dict[str, Any]:
     for wrapper in wrappers.values():
         CONTEXTS.require(wrapper, "context")
     return {name: wrapper.context for name, wrapper in wrappers.items()}
+
+
+def launch_options(handler: Any) -> tuple[str, dict[str, Any]]:
+    """Returns the type of the handler's browser, and the very dictionary with which it will be launched."""
+    LAUNCHING.require(handler, "config.browser_type_name", "config.launch_options")
+    return handler.config.browser_type_name, handler.config.launch_options
 
 
 def limits_of(handler: Any, page: Any, *, has_max_contexts: bool) -> list[asyncio.Semaphore]:

@@ -73,6 +73,7 @@ class BrowserContexts:
     def check(self, handler: Any, request: Request) -> None:
         """Raises what `enter` would raise. That runs in a signal handler, whose errors do not stop the request."""
         private.open_contexts(handler)
+        private.launch_options(handler)
         if self._arguments_of(request).get("user_data_dir"):
             raise ConfigurationError(
                 "a persistent browser context cannot change its proxy: use storage_state instead of user_data_dir"

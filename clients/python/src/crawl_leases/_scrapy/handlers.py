@@ -1,10 +1,9 @@
 """Finds the download handler that will send a request, and checks that it would not bypass the leased proxy."""
 
-import logging
 from contextlib import suppress
 from typing import Any
 
-from scrapy import Request, version_info
+from scrapy import Request, signals, version_info
 from scrapy.crawler import Crawler
 from scrapy.http import Response
 from scrapy.utils.httpobj import urlparse_cached
@@ -13,18 +12,14 @@ from scrapy.utils.misc import load_object
 from .._lease.exit import Exit, Secret
 from .._private import scrapy as private
 from ..errors import ConfigurationError
-
-log = logging.getLogger("crawl_leases")
+from .webrtc import restrict_webrtc
 
 ALLOWED = "CRAWL_LEASES_ALLOWED_HANDLERS"
+#: The handlers of these schemes are checked at the start, and all others with their first request.
+WEB_SCHEMES = ("http", "https")
 #: Older versions ignore `meta["download_handler"]`, and their default handler cannot put TLS inside that of a proxy.
 HAS_NAMED_HANDLERS = version_info >= (2, 20)
 HAS_TLS_IN_TLS = version_info >= (2, 20)
-#: Scrapy's handlers for ftp cannot use an HTTP proxy.
-FTP = {
-    "scrapy.core.downloader.handlers.ftp.FTPDownloadHandler",
-    "scrapy.core.downloader.handlers._aioftp.AioftpDownloadHandler",
-}
 DEFAULT = "scrapy.core.downloader.handlers.http11.HTTP11DownloadHandler"
 AIOHTTP = "scrapy.core.downloader.handlers._aiohttp.AiohttpDownloadHandler"
 HTTPX = "scrapy.core.downloader.handlers._httpx.HttpxDownloadHandler"
@@ -51,10 +46,9 @@ class Handlers:
         self._paths = {name: path for name, path in entries if path}
         self._checked: set[str] = set()
         self._allowed = set(map(load_object, settings.getlist(ALLOWED)))
-        self._refuses_others = settings.get(ALLOWED) is not None
-        self._warned_about: set[object] = set()
-        self._check("http")
-        self._check("https")
+        for scheme in WEB_SCHEMES:
+            self._check(scheme)
+        crawler.signals.connect(self._prepare_browsers, signal=signals.spider_opened)
 
     def exists(self, request: Request) -> bool:
         """Whether there is a handler for this request. If not, Scrapy fails the request itself."""
@@ -62,13 +56,20 @@ class Handlers:
 
     @property
     def has_browser(self) -> bool:
-        return any(self._is_configured_as(name, PLAYWRIGHT) for name in ("http", "https", *self._named))
+        return bool(self._browser_names())
+
+    def _browser_names(self) -> list[str]:
+        return [name for name in (*WEB_SCHEMES, *self._named) if self._is_configured_as(name, PLAYWRIGHT)]
+
+    def _prepare_browsers(self) -> None:
+        """Runs before the engine starts, which is the earliest moment at which a browser is launched."""
+        for name in self._browser_names():
+            # If a private name is missing, each request for the browser fails with that error.
+            with suppress(ConfigurationError):
+                restrict_webrtc(private.handler_for(self._crawler, name, is_needed=True))
 
     def check(self, request: Request) -> None:
-        """Raises an exception if the handler of this request might send it without a proxy.
-
-        An unknown handler for a scheme only causes one warning, unless the spider lists the handlers that it allows.
-        """
+        """Raises an exception if the handler of this request might send it without a proxy."""
         if (name := _handler_name(request)) not in self._checked:
             self._check(name)
             self._checked.add(name)
@@ -111,13 +112,9 @@ class Handlers:
             f"the download handler for {name} might send requests without a proxy. If it uses meta['proxy'], "
             f"add {_path(handler)!r} to {ALLOWED}"
         )
-        if self._named.get(name):
-            raise ConfigurationError(f"{message}. If the request needs no proxy, set meta['proxy'] to None")
-        if self._refuses_others or _path(handler) in FTP:
-            raise ConfigurationError(message)
-        if handler not in self._warned_about:
-            self._warned_about.add(handler)
-            log.warning("%s. Otherwise sites see the address of this machine", message)
+        if name not in WEB_SCHEMES:
+            message += ". If the request needs no proxy, set meta['proxy'] to None"
+        raise ConfigurationError(message)
 
     def _is_configured_as(self, name: str, base: str) -> bool:
         # Scrapy itself reports a handler that it cannot load.

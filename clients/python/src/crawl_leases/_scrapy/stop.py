@@ -10,6 +10,7 @@ wraps the downloader's `fetch` to send the retries that the scheduler could not 
 import logging
 import pickle
 from collections.abc import Callable
+from inspect import signature
 from time import monotonic
 from typing import Any
 from weakref import WeakSet
@@ -19,6 +20,7 @@ from scrapy.crawler import Crawler
 from scrapy.exceptions import IgnoreRequest
 from scrapy.http import Response
 from scrapy.http.request import NO_CALLBACK
+from scrapy.utils.defer import deferred_from_coro
 from scrapy.utils.httpobj import urlparse_cached
 from twisted.internet.defer import Deferred
 
@@ -60,7 +62,11 @@ class Stop:
         return self.has_failed or private.is_closing(self._crawler)
 
     def fail(self) -> None:
+        """Closes the spider, so that Scrapy exits with an error status. Older versions have no argument for that."""
         self.has_failed = True
+        close = self._crawler.engine.close_spider_async
+        as_error: dict[str, Any] = {"error": True} if "error" in signature(close).parameters else {}
+        deferred_from_coro(close(reason="crawl_leases_error", **as_error))
 
     def note_progress(self) -> None:
         """A good page has come, so the waits of all hosts begin anew."""
