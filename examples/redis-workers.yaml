@@ -133,7 +133,7 @@ spec:
           stop_signals = []
           signal.signal(signal.SIGTERM, lambda number, _: stop_signals.append(number))
           # The session keeps to the rate of each site, and repeats refused requests.
-          with LeaseSession("crawler", wait=120, raise_refused=True) as session:
+          with LeaseSession("crawler", wait=120) as session:
               while not stop_signals:
                   url = redis("BLMOVE", "crawler:waiting", "crawler:running", "LEFT", "RIGHT", "1")
                   if not url:

@@ -21,7 +21,7 @@ from crawling.limits import (
 )
 from crawling.node import connect
 from crawling.proxy_sites import apply_site, site_status
-from crawling.run import MIDDLEWARE
+from crawling.run import ADDON
 from crawling.system import cooldowns, end_cooldowns, killed, pod, reserve_port, wait_for
 from crawling.usage import usage
 from crawling.vendors import CHEAP_LIST
@@ -205,7 +205,7 @@ class Bench(Web):
         if client == "scrapy":
             # A gateway counts as one exit, so the manual raises this limit for it.
             limit = {"CONCURRENT_REQUESTS_PER_DOMAIN": kind.threads} if kind.tunnel_seconds else {}
-            return {"DOWNLOADER_MIDDLEWARES": MIDDLEWARE, "CRAWL_LEASES_POOL": kind.pool, **limit}
+            return {"ADDONS": ADDON, "CRAWL_LEASES_POOL": kind.pool, **limit}
         if client == "plain":
             retries = {"RETRY_TIMES": 5, "RETRY_HTTP_CODES": [403]}
             proxies, _ = self.pools[kind.pool]

@@ -27,7 +27,7 @@ from crawling.endless import Crawler
 from crawling.limiters import Nginx
 from crawling.limits import Hit, most_within
 from crawling.proxy_sites import apply_site
-from crawling.run import MIDDLEWARE
+from crawling.run import ADDON
 from crawling.system import killed, kubectl, namespace, objects, pod, pools, reserve_port, wait_for
 from crawling.web import Web, _copy
 
@@ -116,7 +116,7 @@ def _sender(hit: Hit) -> int:
 @contextmanager
 def _crawler(case: Case, number: int, url: str) -> Iterator[Crawler]:
     pool = f"{namespace()}/{case.name}"
-    settings = {"DOWNLOADER_MIDDLEWARES": MIDDLEWARE, "CRAWL_LEASES_POOL": pool}
+    settings = {"ADDONS": ADDON, "CRAWL_LEASES_POOL": pool}
     library = "requests" if number % 2 else "scrapy"
     options = {"pool": pool} if library == "requests" else settings
     with (

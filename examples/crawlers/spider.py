@@ -5,11 +5,7 @@ import scrapy
 
 class PagesSpider(scrapy.Spider):
     name = "pages"
-    custom_settings = {
-        "DOWNLOADER_MIDDLEWARES": {"crawl_leases.scrapy.LeaseMiddleware": 740},
-        "CRAWL_LEASES_POOL": "eu",
-        "CRAWL_LEASES_RAISE_REFUSED": True,
-    }
+    custom_settings = {"ADDONS": {"crawl_leases.scrapy.Addon": 0}, "CRAWL_LEASES_POOL": "eu"}
 
     def __init__(self, start):
         super().__init__()

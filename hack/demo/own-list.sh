@@ -117,11 +117,10 @@ step "Put your proxies into the pool vendor, and test them"
 create_pool --namespace=crawlers || fail "the pool is not ready. Check the list and your vendor account, or add PROBE_URL=https://… with a page that" \
     "your proxies may request, and repeat the command. The servers run until make demo-stop."
 
-step "Your turn: docs/start/your-list.md goes on from here. Add these lines to the settings.py of your Scrapy project"
+step "Your turn: docs/start/your-list.md goes on from here. Add these lines to the end of the settings.py of your Scrapy project"
 cat <<END
-    DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
+    ADDONS = {"crawl_leases.scrapy.Addon": 0}
     CRAWL_LEASES_POOL = "vendor"
-    CRAWL_LEASES_RAISE_REFUSED = True
 
 To let scrapy and kubectl in your shell find the pool:   source $(printf %q "$PWD")/.demo/env
 To serve other programs at http://-:x@127.0.0.1:3128:    kubectl px connect --pool vendor

@@ -153,7 +153,7 @@ def _with_scrapy(url, pool, headers, options):
                 yield Request(page, headers=headers)
 
     settings = {
-        "DOWNLOADER_MIDDLEWARES": {"crawl_leases.scrapy.LeaseMiddleware": 740},
+        "ADDONS": {"crawl_leases.scrapy.Addon": 0},
         "CRAWL_LEASES_POOL": pool,
         "HTTPERROR_ALLOW_ALL": True,
         "LOG_LEVEL": "INFO",

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from .endless import Crawler
 from .node import connect
-from .run import MIDDLEWARE
+from .run import ADDON
 from .squid_pools import Machine, squid_pool
 from .system import wait_for
 from .web import DIRECT, Site, Web
@@ -40,7 +40,7 @@ def crawls(web: Web, pool: str, kubeconfig: str | None = None, delay: float = PA
         forwarder = stack.enter_context(connect(pool, kubeconfig=kubeconfig))
         options = {
             "scrapy": {
-                "DOWNLOADER_MIDDLEWARES": MIDDLEWARE,
+                "ADDONS": ADDON,
                 "CRAWL_LEASES_POOL": pool,
                 "CONCURRENT_REQUESTS": CONCURRENCY,
             },

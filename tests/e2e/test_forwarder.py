@@ -58,7 +58,7 @@ def installed_chromium():
 
 def with_installed_chromium(recipe):
     chromium, flags = installed_chromium()
-    return recipe.replace("launch(", f"launch(executable_path={chromium!r}, args={flags}, ")
+    return recipe.replace("args=[", f"executable_path={chromium!r}, args=[*{flags}, ")
 
 
 class Forwarder:

@@ -134,7 +134,7 @@ def bad_input_starts_nothing(_: Blocks) -> None:
 
 def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
     """Starts the demo with the list, as the pool `vendor`. It keeps running for the later steps."""
-    append(Path("project/settings.py"), blocks.take("DOWNLOADER_MIDDLEWARES"))
+    append(Path("project/settings.py"), blocks.take("ADDONS"))
     output = run(blocks.take(f"{DEMO} LIST=~/proxies.txt PRICE"))
     assert "3 of 3 proxies work" in output
     assert "limited by DOWNLOAD_DELAY" in output

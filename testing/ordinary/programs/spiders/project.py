@@ -13,8 +13,7 @@ SITE = os.environ["SITE"]
 
 def run(spider, **settings):
     if "POOL" in os.environ:
-        settings.setdefault("DOWNLOADER_MIDDLEWARES", {})["crawl_leases.scrapy.LeaseMiddleware"] = 740
-        settings |= {"CRAWL_LEASES_POOL": os.environ["POOL"], "CRAWL_LEASES_RAISE_REFUSED": True}
+        settings |= {"ADDONS": {"crawl_leases.scrapy.Addon": 0}, "CRAWL_LEASES_POOL": os.environ["POOL"]}
     else:
         os.environ["https_proxy"] = os.environ["PLAIN_PROXY"]
     shared = {
