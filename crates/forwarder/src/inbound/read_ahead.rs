@@ -1,20 +1,21 @@
 //! Looks for a known block page in a response of plain HTTP, without holding up a download or a stream.
 //!
-//! A slow body is not checked, and neither is one that is compressed with Brotli or zstd.
+//! A slow body is not checked.
+
+mod decompress;
 
 use std::collections::VecDeque;
-use std::io::Read;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flate2::read::{GzDecoder, ZlibDecoder};
-use http::{HeaderMap, Response, header};
+use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use lease_client::BlockName;
 
+use self::decompress::decompress;
 use crate::block_table::MAX_BODY_BYTES;
 use crate::blocks::{find_block, needs_body};
 
@@ -100,24 +101,6 @@ pub(super) async fn look_for_block(response: Response<ReadAhead>) -> Response<Re
     Response::from_parts(head, body)
 }
 
-/// Decodes a body by its `Content-Encoding`. It stops just above the size of a block page, so that a small body cannot fill
-/// the memory.
-fn decompress(body: Vec<u8>, headers: &HeaderMap) -> Option<Vec<u8>> {
-    let Some(encoding) = headers.get(header::CONTENT_ENCODING) else {
-        return Some(body);
-    };
-    let decoder: Box<dyn Read> = match encoding.as_bytes().to_ascii_lowercase().as_slice() {
-        b"gzip" | b"x-gzip" => Box::new(GzDecoder::new(body.as_slice())),
-        b"deflate" => Box::new(ZlibDecoder::new(body.as_slice())),
-        b"identity" => Box::new(body.as_slice()),
-        _ => return None,
-    };
-    let limit = u64::try_from(MAX_BODY_BYTES + 1).ok()?;
-    let mut whole = Vec::new();
-    decoder.take(limit).read_to_end(&mut whole).ok()?;
-    Some(whole)
-}
-
 impl Body for ReadAhead {
     type Data = Bytes;
     type Error = hyper::Error;
@@ -159,9 +142,7 @@ impl Body for ReadAhead {
 }
 
 #[cfg(test)]
-mod tests {
-    use flate2::Compression;
-    use flate2::read::GzEncoder;
+pub(super) mod tests {
     use http_body_util::Empty;
     use hyper_util::rt::TokioIo;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -170,40 +151,33 @@ mod tests {
 
     const IMPERVA: &str = r#"<html><iframe src="/_Incapsula_Resource?CWUDNSAI=9"></iframe></html>"#;
 
-    /// Returns the response with these headers and this start of a body, and the site's end of the connection.
-    async fn receive(headers: &str, start: &[u8]) -> (ReadAhead, DuplexStream) {
+    /// Returns the response with this head, which begins at the status, and this start of a body. It also returns the
+    /// site's end of the connection.
+    pub(crate) async fn receive_unread(
+        head: &str,
+        start: &[u8],
+    ) -> (Response<ReadAhead>, DuplexStream) {
         let (ours, mut site) = tokio::io::duplex(4 * MAX_BODY_BYTES);
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(ours));
         let (mut sender, driver) = handshake.await.unwrap();
         tokio::spawn(driver);
         let response = sender.send_request(http::Request::new(Empty::<Bytes>::new()));
         site.read_u8().await.unwrap();
-        let head = format!("HTTP/1.1 200 OK\r\nContent-Type: text/html\r\n{headers}\r\n\r\n");
+        let head = format!("HTTP/1.1 {head}\r\n\r\n");
         site.write_all(&[head.as_bytes(), start].concat())
             .await
             .unwrap();
-        let response = look_for_block(response.await.unwrap().map(ReadAhead::new)).await;
-        (response.into_body(), site)
+        (response.await.unwrap().map(ReadAhead::new), site)
+    }
+
+    /// Returns the body of a page after the search for a block.
+    async fn receive(headers: &str, start: &[u8]) -> (ReadAhead, DuplexStream) {
+        let (response, site) = receive_unread(&format!("200 OK\r\n{headers}"), start).await;
+        (look_for_block(response).await.into_body(), site)
     }
 
     fn chunk(text: &str) -> String {
         format!("{:x}\r\n{text}\r\n", text.len())
-    }
-
-    #[tokio::test]
-    async fn a_compressed_block_page_is_found_and_passed_on_unchanged() {
-        // With the padding, the page is too large for a block page once it is decompressed.
-        for (padding, name) in [(0, BlockName::new("imperva")), (MAX_BODY_BYTES, None)] {
-            let page = IMPERVA.to_owned() + &" ".repeat(padding);
-            let mut packed = Vec::new();
-            GzEncoder::new(page.as_bytes(), Compression::fast())
-                .read_to_end(&mut packed)
-                .unwrap();
-            let headers = format!("Content-Encoding: gzip\r\nContent-Length: {}", packed.len());
-            let (body, _site) = receive(&headers, &packed).await;
-            assert_eq!(body.block, name);
-            assert_eq!(body.collect().await.unwrap().to_bytes(), packed);
-        }
     }
 
     #[tokio::test]
