@@ -61,11 +61,12 @@ pub(super) async fn refuses_credentials(
     }
 }
 
-/// Whether an HTTP proxy has made this response itself.
+/// Whether an HTTP proxy has made this response itself. A status such as 400 or 404 is passed on whoever has sent it,
+/// because it concerns the request, and no other exit would help.
 pub(super) fn names_proxy_as_author(status: StatusCode, fields: &HeaderMap) -> bool {
     let has = |&(name, text): &(&str, &str)| {
         let mut values = fields.get_all(name).iter();
         values.any(|value| value.to_str().is_ok_and(|value| value.contains(text)))
     };
-    status.as_u16() >= 400 && AUTHORS.iter().any(has)
+    matches!(status.as_u16(), 401..=403 | 407 | 429 | 500..) && AUTHORS.iter().any(has)
 }
