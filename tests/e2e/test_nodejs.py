@@ -1,7 +1,7 @@
 """Tests the npm package of clients/js, installed from its packed file, and the code blocks of docs/crawlers/nodejs.md.
 
 Most tests run a small JavaScript program with assertions. Before each request, the package asks the forwarder for a
-turn, which names the exit to use. A control request repeats a GET that has worked, to tell a refused page from a ban.
+turn, which names the exit to use. A control request asks for the front page, to tell a refused page from a ban.
 """
 
 import gzip
@@ -192,7 +192,9 @@ def test_fetch_tells_a_refused_exit_from_a_forbidden_page(forwarder, shop):
         assert.deepEqual([forbidden.status, await forbidden.text()], [403, "Forbidden"]);"""
     run(forwarder, FETCH + text, site=shop.https, urls=pages(shop.https, 20))
     assert cooldowns(shop) <= {shop.addresses()[0]}
-    assert sum(not visit.was_refused for visit in shop.visits) > 20, "it makes control requests"
+    served = [visit.path for visit in shop.visits if not visit.was_refused]
+    assert "/" in served, "it makes control requests"
+    assert len(served) - served.count("/") == 20, "no page that has worked is requested again"
 
 
 def test_fetch_rotates_through_the_pool_while_an_account_keeps_its_exit(forwarder, shop):
@@ -274,7 +276,7 @@ def test_fetch_limits_its_requests_and_gives_back_the_turns_of_aborted_ones(shop
                 return;
             }
             posts.push(await json(request));
-            response.end(JSON.stringify({ action: "Fetch", id: `${posts.length}`, user: "exit=a", protocol: 4 }));
+            response.end(JSON.stringify({ action: "Fetch", id: `${posts.length}`, user: "exit=a", protocol: 5 }));
         });
         await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
         const fetch = leaseFetch({ forwarder: `http://127.0.0.1:${server.address().port}` });
@@ -288,7 +290,7 @@ def test_fetch_limits_its_requests_and_gives_back_the_turns_of_aborted_ones(shop
 
 def test_a_page_starts_anew_when_its_turn_is_forgotten_but_not_for_ever(shop):
     """The site also stands in for the forwarder. It grants each turn, but forgets it before the report."""
-    turn = (200, {}, json.dumps({"action": "Fetch", "id": "1", "user": "exit=a", "proxy": "a", "protocol": 4}))
+    turn = (200, {}, json.dumps({"action": "Fetch", "id": "1", "user": "exit=a", "proxy": "a", "protocol": 5}))
     unknown = (404, {"Proxy-Status": 'kubectl-px; error=http_request_error; details="UnknownTurn: ask again"'}, "")
 
     def policy(visit):

@@ -31,7 +31,7 @@ STAND_IN = """
             turns++;
             id = `${turns}`;
         }
-        const turn = { id, user: "exit=a", proxy: "a", protocol: 4 };
+        const turn = { id, user: "exit=a", proxy: "a", protocol: 5 };
         // A message with a target asks whether a page may be fetched. One without ends the turn.
         if (!target) {
             reports.push(report);

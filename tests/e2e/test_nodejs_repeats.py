@@ -1,7 +1,4 @@
-"""Tests what the npm package sends when it repeats a request or tests an exit, and what it does with a bad URL.
-
-To test an exit, the forwarder asks for a control request, which repeats a GET that has worked. An anonymous one has no
-cookies or login, and may ask for the site's front page.
+"""Tests what the npm package sends when it repeats a request, and what it does with a bad URL.
 
 The tests have two setups. Those with the fixture `forwarder` crawl the fake site `shop` through a real forwarder.
 Those with STAND_IN dictate the forwarder's answers, and pass "" to `run`, because they need no real one. The last
@@ -58,8 +55,7 @@ STAND_IN = """
     // A test pushes the forwarder's answers to the next reports here.
     const script = [];
     const stop = { action: "Stop" };
-    const anonymous = { action: "Control", anonymous: true };
-    const frontPage = { ...anonymous, frontPage: true };
+    const control = { action: "Control" };
     // A test replaces this function. It gets a visit, and returns the site's status and headers, or HANG_UP.
     let answer = () => [200, {}];
     const HANG_UP = [];
@@ -78,7 +74,7 @@ STAND_IN = """
         }
         // The answer to the end of a download has no ID.
         const id = fields.stream === false ? undefined : "1";
-        response.end(JSON.stringify({ ...next, id, user: "exit=a", proxy: "a", protocol: 4 }));
+        response.end(JSON.stringify({ ...next, id, user: "exit=a", proxy: "a", protocol: 5 }));
     }
 
     function serveAsSite(visit, response) {
@@ -122,11 +118,14 @@ def require_nonce(shop):
     """Makes the site refuse a nonce that it has seen before.
 
     The first request for each page whose number ends with 4 or 9 also gets 500, so that something must be retried.
+    The front page needs no nonce.
     """
 
     def policy(visit):
+        if visit.path == "/":
+            return None
         earlier = shop.visits[:-1]
-        if any(other.headers["x-nonce"] == visit.headers["x-nonce"] for other in earlier):
+        if any(other.headers.get("x-nonce") == visit.headers["x-nonce"] for other in earlier):
             return FORBIDDEN
         is_first = not any(other.path == visit.path for other in earlier)
         return (500, {}, "Oops") if is_first and visit.path.endswith(("4", "9")) else None
@@ -211,10 +210,10 @@ def test_the_session_of_crawlee_gets_the_cookie_of_a_refusal(forwarder, shop, st
 
 
 @pytest.mark.parametrize("hook", ["navigation", "got"])
-def test_crawlee_signs_retries_and_control_requests_anew(forwarder, shop, hook):  # noqa: F811
+def test_crawlee_signs_retries_anew(forwarder, shop, hook):  # noqa: F811
     """The program adds a nonce in a hook, which the package must run again for each repeated request.
 
-    The 500s cause retries, and /forbidden causes control requests. That is the only one of the 21 pages that fails.
+    The 500s and /forbidden cause retries. That is the only one of the 21 pages that fails.
     """
     require_nonce(shop)
     text = """
@@ -230,7 +229,8 @@ def test_crawlee_signs_retries_and_control_requests_anew(forwarder, shop, hook):
         });
         assert.equal((await crawler.run(urls)).requestsFinished, 20);"""
     run(forwarder, CHEERIO + text, urls=[*pages(shop.https, 20), f"{shop.https}/forbidden"], hook=hook)
-    assert len({visit.headers["x-nonce"] for visit in shop.visits}) == len(shop.visits)
+    nonces = [visit.headers["x-nonce"] for visit in shop.visits if visit.path != "/"]
+    assert len(set(nonces)) == len(nonces)
     assert cooldowns(shop) == set()
 
 
@@ -249,21 +249,6 @@ def test_a_program_that_signs_above_fetch_gets_the_failure_that_it_can_retry(for
         assert.deepEqual(await load(fetch, forbidden, 1), [403]);"""
     run(forwarder, FETCH + FETCH_HELPERS + text, urls=pages(shop.https, 40), forbidden=f"{shop.https}/forbidden")
     assert cooldowns(shop) == set()
-
-
-def test_a_control_request_has_the_present_value_of_a_cookie():
-    """/good is requested with `user=old`, and its response sets `user=new`.
-
-    After /bad has failed, the third visit repeats /good as a control request, and must have the new value.
-    """
-    text = """
-        const fetch = leaseFetch({ forwarder });
-        answer = ({ url }) => (url.endsWith("/good") ? [200, { "set-cookie": "user=new" }] : [403]);
-        await fetch(`${site}/good`, { headers: { cookie: "a=1; user=old" } });
-        script.push({ action: "Control" }, stop);
-        await fetch(`${site}/bad`, { headers: { cookie: "a=1; user=new" } });
-        assert.deepEqual([visits[2].url, visits[2].headers.cookie], [`${site}/good`, "a=1; user=new"]);"""
-    run("", FETCH + STAND_IN + text)
 
 
 def test_a_cookie_that_only_a_refusal_has_set_gives_a_page_no_retries_of_crawlee():
@@ -299,87 +284,6 @@ def test_crawlee_retries_a_page_whose_hook_fails_when_it_runs_again():
         assert.equal(runs, 3);
         assert.equal(visits.length, 2);"""
     run("", CHEERIO + STAND_IN + text)
-
-
-#: Each of these defines `newSender()`, which returns a function that sends a request with the arguments of fetch.
-SENDERS = {
-    "fetch": FETCH + "const newSender = () => leaseFetch({ forwarder });",
-    "crawlee": CHEERIO
-    + """
-        const newSender = () => {
-            const beforeRequest = [(options) => void (options.headers["x-hook"] = "signed")];
-            const crawler = leaseCrawler(CheerioCrawler, { forwarder }, {
-                maxRequestRetries: 0,
-                preNavigationHooks: [(_, options) => void (options.hooks = { beforeRequest })],
-                requestHandler() {},
-            });
-            return (url, { body, ...init } = {}) =>
-                crawler.run([{ url, ...init, payload: body, uniqueKey: `${Math.random()}` }]);
-        };""",
-}
-#: The start of the next test's program. Of these headers, an anonymous request may keep only x-language.
-POST_WITH_LOGIN = """
-    const headers = {
-        "x-language": "de", Cookie: "user=1", Authorization: "secret", "Content-Type": "text/plain",
-        "If-Match": "1", Range: "bytes=0-9", "X-Nonce": "1",
-    };
-    const post = { method: "POST", headers, body: "order" };
-    const send = newSender();
-    // Returns the visits since the last call.
-    const takeVisits = () => visits.splice(0);
-    const lineOf = ({ method, url }) => `${method} ${url.replace(site, "")}`;"""
-#: The POST gets no response, and the forwarder asks twice for the front page, which redirects.
-AFTER_A_HANG_UP = """
-    {
-        const redirect = [302, { location: "/elsewhere", "set-cookie": "front=1" }];
-        answer = ({ method }) => (method === "POST" ? HANG_UP : redirect);
-        script.push(frontPage, frontPage, stop);
-        await send(`${site}/buy?item=1`, post).catch(() => {});
-        const [ofPost, ofFrontPage] = reports;
-        assert.equal(ofPost.frontPage, true);
-        assert.equal(ofPost.result, "Error");
-        assert.equal(ofPost.retry, false);
-        assert.equal(ofFrontPage.httpStatus, 302);
-
-        const seen = takeVisits();
-        const [, firstControl, secondControl] = seen;
-        assert.deepEqual(firstControl, secondControl);
-        // Crawlee's client gives every GET the length 0.
-        const names = Object.keys(firstControl.headers).filter((name) => firstControl.headers[name] !== "0");
-        const fromProgram = names.filter((name) => /^(x-|cookie|auth|content|if-|range)/.test(name));
-        assert.deepEqual(fromProgram, ["x-language"]);
-        assert.deepEqual(seen.map(lineOf), ["POST /buy?item=1", "GET /", "GET /"]);
-    }"""
-#: While no page has worked, an anonymous control request asks for the front page too.
-BEFORE_ANY_GOOD_PAGE = """
-    answer = ({ url }) => [url.includes("good") ? 200 : 500];
-    script.push(anonymous, anonymous, stop);
-    await send(`${site}/buy`, post);
-    assert.deepEqual(takeVisits().map(lineOf), ["POST /buy", "GET /", "GET /"]);"""
-#: An anonymous control request repeats a good page, without that page's cookie and without the program's hook.
-AFTER_GOOD_PAGES = """
-    {
-        for (const page of [1, 2, 3]) await send(`${site}/good/${page}`, { headers: { cookie: "user=1" } });
-        takeVisits();
-        script.push(anonymous, anonymous, stop);
-        await send(`${site}/buy`, post);
-        const [, firstControl, secondControl] = visits;
-        assert.deepEqual(firstControl, secondControl);
-        assert(firstControl.url.includes("good"));
-        assert(!firstControl.headers.cookie);
-        assert(!firstControl.headers["x-hook"]);
-    }"""
-
-
-@pytest.mark.parametrize("library", SENDERS)
-def test_anonymous_requests_show_no_login_and_repeat_no_post(library):
-    """A POST with a login fails, and the forwarder asks for anonymous control requests.
-
-    The steps share one sender, which remembers the pages that have worked. So their order matters: the first good page
-    comes only in AFTER_GOOD_PAGES.
-    """
-    text = POST_WITH_LOGIN + AFTER_A_HANG_UP + BEFORE_ANY_GOOD_PAGE + AFTER_GOOD_PAGES
-    run("", STAND_IN + SENDERS[library] + text)
 
 
 #: URLs whose host or port cannot be the target of a lease.

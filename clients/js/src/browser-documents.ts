@@ -34,6 +34,8 @@ export class Documents {
   parsed: BrowserResponse | null = null;
   /** The URL of the last navigation or redirect. */
   requestedUrl?: string;
+  /** The headers of that request, as far as the library shows them. */
+  requestHeaders?: Record<string, string>;
   /** Until when the present navigation may take. It is 0 while there is none. */
   #loadingUntil = 0;
 
@@ -44,6 +46,7 @@ export class Documents {
       if (!isOwn(request)) return;
       this.#loadingUntil = performance.now() + LOAD_MS;
       this.requestedUrl = request.url();
+      this.requestHeaders = request.headers();
     });
     page.on("requestfailed", (request) => {
       if (isOwn(request)) this.#loadingUntil = 0;

@@ -1,13 +1,14 @@
 // Sends the navigations of Playwright and Puppeteer through the forwarder, and gives each browser context a session.
 //
-// Each navigation waits for a "turn", which is the forwarder's permission to send one request through one exit. A
-// "control request" is one for a page that has worked before, with which the forwarder tests an exit.
+// Each navigation waits for a "turn", which is the forwarder's permission to send one request through one exit.
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Reply } from "./attempt.js";
+import { isBadCertificate, isRefusal, type Reply } from "./attempt.js";
 import { needsBody } from "./blocks.js";
 import { BrowserCache } from "./browser-cache.js";
+import { sendFromNode } from "./browser-control.js";
 import { type BrowserPage, type BrowserResponse, Documents, POLL_MS } from "./browser-documents.js";
+import { clientHeadersOf } from "./control-request.js";
 import { check, type LeaseOptions } from "./options.js";
 import type { Sender } from "./page-state.js";
 import type { Place } from "./places.js";
@@ -68,6 +69,8 @@ class Tab {
   #exit = "";
   /** The URL of the last attempt of the present `goto`. */
   #attemptedUrl?: string;
+  /** Only the browser knows which certificates it trusts, so control requests check them once it has rejected one. */
+  #hasRejectedCertificate = false;
 
   constructor(
     private readonly page: BrowserPage,
@@ -88,8 +91,12 @@ class Tab {
     check(URL.canParse(url), "page.goto needs a whole URL, such as https://shop.example.com/");
     if (!/^https?:/i.test(url)) return this.#plainGoto(url, options);
     this.#attemptedUrl = undefined;
-    const sender = {
-      send: (request: Navigation, user: string, exit: string) => this.#send(request.url, user, exit, options),
+    const sender: Sender<Navigation, BrowserResponse | null> = {
+      send: (request, user, exit) => this.#send(request.url, user, exit, options),
+      sendControl: (control, _failed, user) => {
+        const headers = clientHeadersOf(this.#documents.requestHeaders);
+        return sendFromNode(this.turns.forwarder, { ...control, headers }, user, this.#hasRejectedCertificate);
+      },
       isLocal: (error: Error) => this.#isLocal(error),
       defer: this.hooks.defer,
       isOfCrawler: this.hooks.isOfCrawler,
@@ -99,8 +106,6 @@ class Tab {
     };
     this.#place = undefined;
     const reply = await this.turns.load({ url, method: "GET" }, sender);
-    // The caller must not take the page of a control request for its own.
-    if (this.#attemptedUrl !== url) await this.#plainGoto("about:blank");
     return reply.value && Object.assign(reply.value, { block: reply.block });
   }
 
@@ -119,6 +124,7 @@ class Tab {
 
   /** Returns the response if `goto` has only failed for an error status without a body. Otherwise it throws. */
   async #recover(error: unknown): Promise<BrowserResponse> {
+    this.#hasRejectedCertificate ||= isBadCertificate(error);
     if (isNetworkError(error)) {
       // Chromium shows its error page a moment later, which would interrupt the next navigation.
       for (let waited = 0; waited < ERROR_PAGE_MS && !this.#showsErrorPage(); waited += POLL_MS) await sleep(POLL_MS);
@@ -178,8 +184,9 @@ class Tab {
    * which is the fault of something else that the page loads.
    */
   #isLocal(error: Error): boolean {
-    if (error.name === "TimeoutError") return this.#documents.latest?.status() === 200;
-    return !isNetworkError(error) && error.name !== "LeaseError";
+    if (error.name !== "TimeoutError") return !isNetworkError(error) && error.name !== "LeaseError";
+    const response = this.#documents.latest;
+    return response !== null && !isRefusal(response.status()) && !response.headers().location;
   }
 }
 

@@ -65,21 +65,6 @@ export function withCookieHeader(headers: Headers, cookie: string): Headers {
   return { ...headers, [name]: cookie };
 }
 
-/**
- * Returns the `headers` of an earlier request with updated cookies. The response to a request with the headers `sent`
- * has set `cookies`. Only a cookie that had the same value in both requests is replaced.
- */
-export function withNewValues(headers: Headers, sent: Headers | undefined, cookies: Cookie[]): Headers {
-  const sentCookies = cookiesOf(sent).map(format);
-  const own = cookiesOf(headers);
-  const successorOf = (old: Cookie) => {
-    if (!sentCookies.includes(format(old))) return undefined;
-    return cookies.find(({ name }) => name === old.name);
-  };
-  if (!own.some(successorOf)) return headers;
-  return withCookieHeader(headers, own.map((old) => format(successorOf(old) ?? old)).join("; "));
-}
-
 /** The names of the cookies that each jar has from refusals alone. They are no sign of a login. */
 const namesFromRefusals = new WeakMap<object, Set<string>>();
 

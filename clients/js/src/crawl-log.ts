@@ -2,7 +2,7 @@
 // It is a port of `crawl_log.py` of the Python client.
 //
 // `Counts` are the figures of a minute or of the whole crawl. An "own limit" is one of our settings that slows the
-// crawl down. A "control request" is one for a page that has worked before, with which the forwarder tests an exit.
+// crawl down.
 
 import { Counts, type Failure, FEW_REQUESTS, type Limit } from "./log-counts.js";
 import { check } from "./options.js";

@@ -10,6 +10,7 @@
 import { buffer } from "node:stream/consumers";
 import type { Reply } from "./attempt.js";
 import { needsBody } from "./blocks.js";
+import { type ControlRequest, withoutIdentity } from "./control-request.js";
 import { noteCookiesOfRefusal, withCookieHeader } from "./cookies.js";
 import { type Crawl, isDownload } from "./crawlee-http.js";
 import { ORIGIN, TAKEN } from "./crawlee-renewal.js";
@@ -77,11 +78,14 @@ async function keepCookies(request: GotRequest, { setCookies = [] }: Reply<unkno
 }
 
 /**
- * Returns a request without the jar and the hooks of got, which may add a login or a signature. If it has no
- * `sessionToken`, it gets a new one, so that got-scraping gives it the same browser headers each time it is sent.
+ * Gives a control request those options of the failed one that make it look like the same client. Any other option of
+ * got may add a login, a query or a body.
  */
-function isolate({ cookieJar: _jar, hooks: _hooks, [ORIGIN]: _origin, ...request }: GotRequest): GotRequest {
-  return { ...request, sessionToken: request.sessionToken ?? {} };
+function likeFailed(control: ControlRequest, failed: GotRequest): GotRequest {
+  const { headerGeneratorOptions, http2, https, insecureHTTPParser, sessionToken, useHeaderGenerator } = failed;
+  const options = { headerGeneratorOptions, http2, insecureHTTPParser, sessionToken, useHeaderGenerator };
+  const given = Object.entries(options).filter(([, value]) => value !== undefined);
+  return { ...Object.fromEntries(given), ...control, https: withoutIdentity(https ?? {}) };
 }
 
 /** Wraps the client of Crawlee 3, which has the options and responses of got. */
@@ -172,8 +176,8 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
     const place = isStream ? newPlace() : undefined;
     const sender: Sender<GotRequest, GotResponse> = {
       send: (attempted, user, _exit, deadline) => sendOnce(loading, attempted, user, deadline),
+      sendControl: (control, failed, user, deadline) => sendOnce(loading, likeFailed(control, failed), user, deadline),
       follow,
-      isolate,
       jar: jarOwner,
       renew,
       keepCookies,

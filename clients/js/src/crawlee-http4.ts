@@ -3,6 +3,7 @@
 // It builds a `Sender` for the loop in turns.ts, which gets a "turn" from the forwarder before each request, and
 // retries. A `Place` is a page's share of the crawler's concurrency, which it gives up while it waits.
 import type { Reply } from "./attempt.js";
+import type { ControlRequest } from "./control-request.js";
 import { type Crawl, isDownload, type LeasedClient } from "./crawlee-http.js";
 import { anySignal } from "./deadline.js";
 import type { LeaseOptions } from "./options.js";
@@ -23,10 +24,10 @@ export type Client4 = { sendRequest(request: Request, options?: Options4): Promi
 /** A request of Crawlee 4 with the options that were given for it, and the fields that the loop reads. */
 type Request4 = { url: string; method: string; headers: Record<string, string>; request: Request; given: Options4 };
 
-/** Returns a request without its session and its jar, which may add a login. */
-function isolate4(page: Request4): Request4 {
-  const request = new Request(page.url, { method: page.method, headers: page.headers, redirect: "manual" });
-  return { ...page, request, given: { ignoreTlsErrors: page.given.ignoreTlsErrors } };
+/** Converts a control request. It gets neither the session nor the jar of the failed request. */
+function toRequest4(control: ControlRequest, { given }: Request4): Request4 {
+  const request = new Request(control.url, { headers: control.headers, redirect: "manual" });
+  return { ...control, request, given: { ignoreTlsErrors: given.ignoreTlsErrors } };
 }
 
 /**
@@ -67,7 +68,8 @@ export function wrapClient4(
       const place = signal && newPlace();
       const reply = await turns.load<Response>(page, {
         send: (attempted, user, _exit, deadline) => sendOnce(attempted, user, anySignal(signal, deadline)),
-        isolate: isolate4,
+        sendControl: (control, failed, user, deadline) =>
+          sendOnce(toRequest4(control, failed), user, anySignal(signal, deadline)),
         // The client itself stores and adds the cookies at each attempt.
         jar: given.session || given.cookieJar ? "Library" : undefined,
         signal,

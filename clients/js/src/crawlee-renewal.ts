@@ -8,12 +8,9 @@ import type { GotRequest } from "./got.js";
 /** The key of a request's `Origin`. Our first hook adds it to the options, which Crawlee passes to the HTTP client. */
 export const ORIGIN = Symbol("origin");
 
-/**
- * The Crawlee request, session and context from which an HTTP request was built. The context is held weakly, because
- * the request may be kept for long to test exits with, and the context contains the parsed document.
- */
-export interface Origin extends Pick<Context, "request" | "session"> {
-  context: WeakRef<Context>;
+/** The navigation of Crawlee from which an HTTP request was built. */
+export interface Origin {
+  context: Context;
   /** Receives the request of a renewal. If this is set, the HTTP client calls it and sends nothing. */
   take?(request: GotRequest): void;
 }
@@ -26,16 +23,11 @@ export class Renewals {
   navigate?: (context: Context) => Promise<void>;
   /** For the context of each renewal, the function that takes its request. */
   readonly #takers = new WeakMap<Context, Origin["take"]>();
-  /** The context of the latest real navigation, which replaces a context that has been garbage collected. */
-  #latest?: Context;
 
   /** Returns what our first hook adds to the options of got, which is the HTTP library of Crawlee 3. */
   mark(context: Context): { [ORIGIN]?: Origin } {
     if (!this.navigate) return {};
-    const { request, session } = context;
-    const take = this.#takers.get(context);
-    if (!take) this.#latest = context;
-    return { [ORIGIN]: { request, session, context: new WeakRef(context), take } };
+    return { [ORIGIN]: { context, take: this.#takers.get(context) } };
   }
 
   isRenewal(context: Context): boolean {
@@ -44,8 +36,8 @@ export class Renewals {
 
   /** Returns the request that Crawlee would now send for this navigation. */
   async renew(origin: Origin): Promise<GotRequest> {
-    const context = { ...(origin.context.deref() ?? this.#latest), request: origin.request, session: origin.session };
-    const { state } = origin.request;
+    const context = { ...origin.context };
+    const { state } = context.request;
     let taken: GotRequest | undefined;
     this.#takers.set(context, (request) => {
       taken = request;
@@ -55,7 +47,7 @@ export class Renewals {
     } catch (error) {
       if (!taken) throw error;
     } finally {
-      origin.request.state = state;
+      context.request.state = state;
     }
     if (!taken) throw new Error("crawl-leases: this crawler has navigated without its HTTP client");
     return { ...taken, [ORIGIN]: origin };

@@ -18,10 +18,7 @@ const FORBIDDEN_AGE_MS = 3_600_000;
 /** The pause before the file is fetched again doubles with each failure. */
 const FIRST_PAUSE_MS = 2000;
 const MAX_PAUSE_MS = 30_000;
-/**
- * The number of refusals of the file after which the pages are tried anyway. A site may forbid just that file and its
- * home page, as a storage bucket does.
- */
+/** The number of reads that end in a refusal, after which the pages are tried anyway. A site may forbid just the file. */
 const REFUSALS_BEFORE_TRIAL = 2;
 
 type Rule = LeaseOptions["rule"];
@@ -132,12 +129,6 @@ export class RobotsFiles {
   async #read(site: Site): Promise<void> {
     try {
       const { RobotsTxtFile } = await import("@crawlee/utils");
-      // The file may be forbidden for everyone, or our exits may be banned. The home page shows which is the case.
-      const home = new URL("/", site.url).href;
-      if (site.refusals && !site.hasWorked) {
-        const homePage = await this.#getUnlessBanned(home).catch(() => {});
-        if (homePage) site.hasWorked = true;
-      }
       // A refusal of the file is final only if the site had already worked when we asked for the file.
       const { hasWorked } = site;
       const response = await this.#getUnlessBanned(site.url);

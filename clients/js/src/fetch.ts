@@ -5,11 +5,13 @@
 import { type ConnectionOptions, createSecureContext } from "node:tls";
 import * as undici from "undici";
 import type { Reply } from "./attempt.js";
+import { withoutIdentity } from "./control-request.js";
 import { warn } from "./crawl-log.js";
 import { anySignal, timerMs } from "./deadline.js";
 import { checkIntegrity, fetchLocally, headersOf, nextRequest } from "./fetch-standard.js";
 import { LeaseError } from "./forwarder.js";
 import { check, type LeaseOptions } from "./options.js";
+import type { Sender } from "./page-state.js";
 import { hostPlaces } from "./places.js";
 import type { HttpRequest } from "./redirects.js";
 import { toResponse } from "./response.js";
@@ -58,7 +60,7 @@ function parseArguments(input: string | URL | Request, init: FetchInit): Request
 }
 
 /** Returns a `fetch` that sends every request through a leased proxy. It does not have to be closed. */
-export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: FetchOptions = {}) {
+export function leaseFetch({ concurrency = 16, timeout = 60, tls = {}, ...options }: FetchOptions = {}) {
   check("compose" in undici.Dispatcher.prototype, "this version of undici is too old. Install undici 6.21, 7 or 8");
   check(concurrency >= 1, "concurrency must be a number, 1 or more");
   check(timeout > 0 && Number.isFinite(timeout), "timeout must be a number of seconds above 0");
@@ -68,7 +70,9 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
   const timeouts = { headersTimeout: timerMs(timeout), bodyTimeout: timerMs(timeout) };
   // The forwarder's --connect-timeout may be too long to leave time for another proxy before the deadline.
   const tunnelTimeout = options.deadline ? timeouts.headersTimeout : undefined;
-  const secureContext = createSecureContext(tls);
+  const pageTls = { secureContext: createSecureContext(tls), ...tls };
+  const anonymous = withoutIdentity(tls);
+  const controlTls = anonymous === tls ? pageTls : { ...anonymous, secureContext: createSecureContext(anonymous) };
   const pools = new Map<string, { pool: undici.Dispatcher; idle: NodeJS.Timeout }>();
   /** Whether the user has been told of the option `stream`. */
   let hasNamedStream = false;
@@ -93,7 +97,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
   }
 
   /** Opens a pool of connections to one origin, through the forwarder with this user name. */
-  function openPool(user: string, { protocol, origin, host, hostname, port }: URL): undici.Dispatcher {
+  function openPool(user: string, { protocol, origin, host, hostname, port }: URL, tls: ConnectionOptions) {
     // Plain HTTP is sent as ordinary proxy requests, because many proxies allow no tunnel to port 80.
     if (protocol === "http:") {
       return new undici.Pool(forwarder.origin, timeouts).compose((dispatch) => (request, handler) => {
@@ -105,7 +109,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
       });
     }
     // Each pool has its own TLS sessions, because a resumed session would show the site that two exits belong together.
-    const startTls = undici.buildConnector({ secureContext, ...HTTP_1, ...tls });
+    const startTls = undici.buildConnector({ ...HTTP_1, ...tls });
     const connect: undici.buildConnector.connector = (target, done) =>
       forwarder
         .tunnel(user, `${hostname}:${port || 443}`, tunnelTimeout)
@@ -115,10 +119,10 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
   }
 
   /** Returns the pool for this user name and origin, and restarts the timer that closes it. */
-  function poolFor(user: string, url: URL): undici.Dispatcher {
-    const key = `${url.origin} ${user}`;
+  function poolFor(user: string, url: URL, tls: ConnectionOptions): undici.Dispatcher {
+    const key = `${url.origin} ${user} ${tls === pageTls}`;
     const existing = pools.get(key);
-    const pool = existing?.pool ?? openPool(user, url);
+    const pool = existing?.pool ?? openPool(user, url, tls);
     clearTimeout(existing?.idle);
     // A pool that is closed still finishes its requests.
     const close = () => {
@@ -134,8 +138,9 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     { url, ...request }: HttpRequest,
     user: string,
     init: FetchInit,
+    tls: ConnectionOptions = pageTls,
   ): Promise<Reply<undici.Response>> {
-    const dispatcher = poolFor(user, new URL(url));
+    const dispatcher = poolFor(user, new URL(url), tls);
     const value = await undici
       .fetch(url, { ...(init as object), ...request, dispatcher, redirect: "manual", integrity: "" })
       .catch((error) => {
@@ -160,18 +165,21 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     const { referrer, referrerPolicy } = input as Request;
     const { cache, credentials, integrity, mode } = given;
     const settings = { referrer, referrerPolicy, ...init, cache, credentials, integrity, mode, signal: callersSignal };
-    const sender = {
-      send: (request: HttpRequest, user: string, _exit: string, deadline?: AbortSignal) =>
+    const place = newPlace();
+    const sender: Sender<HttpRequest, undici.Response> = {
+      send: (request, user, _exit, deadline) =>
         send(request, user, { ...settings, signal: anySignal(callersSignal, deadline) }),
+      sendControl: (control, _failed, user, deadline) =>
+        send(control, user, { signal: anySignal(callersSignal, deadline) }, controlTls),
       isLocal: isInvalidRequest,
-      jar: "Program" as const,
-      follow: (chain: HttpRequest[], reply: Reply<undici.Response>) => nextRequest(chain, reply, given.redirect),
+      jar: "Program",
+      follow: (chain, reply) => nextRequest(chain, reply, given.redirect),
       signal,
-      place: newPlace(),
+      place,
     };
     const body = given.body ? Buffer.from(await given.arrayBuffer()) : undefined;
     const request = { url: given.url, method: given.method, headers: headersOf(given, init.headers), body };
-    const reply = await turns.load(request, sender).finally(sender.place.leave);
+    const reply = await turns.load(request, sender).finally(place.leave);
     if (integrity) await checkIntegrity(reply.body ?? "", integrity);
     return toResponse(reply, reply.chain.length > 1);
   };

@@ -1,7 +1,6 @@
 // The client of the forwarder, and its errors. docs/reference/protocol.md describes the protocol.
 //
-// A "turn" is the forwarder's permission to send one request through one exit. A "control request" is one for a page
-// that has worked before, with which the forwarder tests an exit.
+// A "turn" is the forwarder's permission to send one request through one exit.
 import { once } from "node:events";
 import { Agent, type IncomingMessage, type RequestOptions, request } from "node:http";
 import type { Socket } from "node:net";
@@ -93,14 +92,12 @@ export interface Turn {
   bottleneck?: OwnLimit;
   /** Why the request that was just reported has got no response. */
   failure?: { answer: string; kind: "ProxyError" | "NoTunnel" | "NoResponse" };
-  /** Whether the exit belongs to a fallback pool. Its page must then not be used for control requests. */
+  /** Whether the exit belongs to a fallback pool. */
   fallback?: boolean;
   /** Whether the request follows a redirect, and the forwarder can retry it without the requests before it. */
   hop?: boolean;
-  /** The control request goes through an exit that is not the session's, so it must not show the login. */
-  anonymous?: boolean;
-  /** The anonymous control request is for the front page of the failed request's origin. */
-  frontPage?: boolean;
+  /** The path of a control request, if that is not the front page. */
+  path?: string;
   /** How long to wait. With 0, the wait is over. */
   seconds?: number;
   /** Why the page gets no exit, or what the proxy or the site has answered if it was given up. */

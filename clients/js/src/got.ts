@@ -31,6 +31,10 @@ export interface GotRequest extends HttpRequest {
   cookieJar?: { getCookieString(url: string): Promise<string>; setCookie(line: string, url: string): Promise<unknown> };
   followRedirect?: boolean | ((response: GotResponse) => boolean);
   hooks?: { beforeRedirect?: OnRedirect[] };
+  headerGeneratorOptions?: object;
+  http2?: boolean;
+  https?: object;
+  insecureHTTPParser?: boolean;
   maxRedirects?: number;
   methodRewriting?: boolean;
   parseJson?(text: string): unknown;
@@ -39,6 +43,7 @@ export interface GotRequest extends HttpRequest {
   sessionToken?: object;
   signal?: AbortSignal;
   timeout?: { request?: number };
+  useHeaderGenerator?: boolean;
 }
 
 export interface GotResponse {

@@ -50,7 +50,7 @@ export interface Failure {
   isLost?: boolean;
   /** Whether its page has failed before. robots.txt always counts as a retry, because many sites forbid only that. */
   isRetry?: boolean;
-  /** Whether the site has served no page that a control request could repeat. */
+  /** Whether the site has served no page yet, so that a control request would show nothing. */
   lacksControl?: boolean;
   isBadCertificate?: boolean;
 }

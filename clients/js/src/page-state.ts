@@ -2,12 +2,13 @@
 //
 // - A "page" is one URL with all its attempts and redirects, and a "hop" is a request that follows a redirect.
 // - A "turn" is the forwarder's permission to send one request.
-// - A "control request" tests an exit with a page that has worked before. It is "anonymous" if it has no login.
+// - A "control request" tests an exit with the front page.
 // - A "restart" is a new first turn after an error of the forwarder.
 // - A `Place` is the page's share of the limit on concurrent pages.
 // - `R` is the library's request, and `T` its response.
 import type { Attempt, Reply } from "./attempt.js";
 import type { Block } from "./block-table.js";
+import type { ControlRequest } from "./control-request.js";
 import type { PageRequest } from "./credentials.js";
 import type { Deadline } from "./deadline.js";
 import type { Turn } from "./forwarder.js";
@@ -20,6 +21,8 @@ const OUTAGE_MS = 300_000;
 export interface Sender<R, T> {
   /** Sends one request. `user` is the proxy user name that leads to the turn's exit. */
   send(request: R, user: string, exit: string, deadline?: AbortSignal): Promise<Reply<T>>;
+  /** Sends a control request as the library sent `failed`, but without a jar, hooks or a client certificate. */
+  sendControl(control: ControlRequest, failed: R, user: string, deadline?: AbortSignal): Promise<Reply<unknown>>;
   signal?: AbortSignal;
   browser?: boolean;
   place?: Place;
@@ -27,8 +30,6 @@ export interface Sender<R, T> {
   isOfCrawler?: boolean;
   /** Returns the request that follows a redirect. `chain` has the requests so far, and ends with that of the reply. */
   follow?(chain: R[], reply: Reply<T>): Promise<R | undefined> | R | undefined;
-  /** Removes what else could add a login to an anonymous request or store its cookies, such as a jar or hooks. */
-  isolate?(request: R): R;
   /** Who can send back the cookies of a refusal: the library at our next attempt, or only the program above us. */
   jar?: "Library" | "Program";
   /** Stores the cookies of a response that the library does not get. */
@@ -71,6 +72,9 @@ export interface GivenUpBlock<R> {
   block: Block;
 }
 
+/** A failed attempt, and the requests that have led to it. */
+export type Refusal<R, T> = Attempt<T> & { chain: R[] };
+
 /** The state of a page from its first turn to its end. */
 export interface PageState<R extends PageRequest, T> {
   readonly sender: Sender<R, T>;
@@ -81,8 +85,6 @@ export interface PageState<R extends PageRequest, T> {
   readonly outageEnd: number;
   /** The requests that have had a turn, and so have to be renewed before they are sent again. */
   readonly usedRequests: WeakSet<R>;
-  /** The anonymous requests that were chosen for this page, so that all exits get the same one. */
-  readonly anonymousRequests: Map<string, R>;
   turn: Turn;
   /** Whether the page has ended its turn without asking for another one. */
   hasGivenBackTurn: boolean;
@@ -94,7 +96,7 @@ export interface PageState<R extends PageRequest, T> {
   /** The requests so far, ending with the one that is sent next. */
   next: R[];
   /** The last attempt that has failed. */
-  refused?: Attempt<T> & { chain: R[] };
+  refused?: Refusal<R, T>;
   /** Whether a POST has been sent again since `refused`. It may have been carried out, so `refused` is out of date. */
   isRefusalStale: boolean;
   hasControlFailed: boolean;
@@ -108,17 +110,16 @@ export interface PageState<R extends PageRequest, T> {
   countFailure?: (answer: Partial<Turn>) => void;
 }
 
-/** What was sent in one turn, and what came of it. */
+/** The page's own request in one turn, and what came of it. */
 export interface Exchange<R, T> {
   turn: Turn;
   /** The address of the exit, if it has only one. */
   address?: string;
   host: string;
-  /** The page's own request, even if a control request was sent in its place. `chain` ends with it. */
   request: R;
+  /** The requests that have led to `request`, and that one itself. */
   chain: R[];
   started: number;
-  isControl: boolean;
   /** Whether the page has used its own request before. */
   isRepetition: boolean;
   /** Whether an earlier attempt at the page has failed. */
@@ -144,7 +145,6 @@ export function beginPage<R extends PageRequest, T>(
     behind,
     outageEnd: performance.now() + OUTAGE_MS,
     usedRequests: new WeakSet(),
-    anonymousRequests: new Map(),
     turn,
     hasGivenBackTurn: false,
     start,

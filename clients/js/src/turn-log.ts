@@ -1,9 +1,8 @@
 // Tells the crawl's log what happens in the turns of the loop in turns.ts.
 //
-// An `Exchange` is what was sent in one turn, and what came of it. A "control request" tests an exit with a page that
-// has worked before. A failure is counted late, because only the forwarder's answer says whether its page is lost:
+// A failure is counted late, because only the forwarder's answer says whether its page is lost:
 // `logExchange` stores a function in `page.countFailure`, and the loop calls that with the answers to its reports.
-import { describeFailure, isRefusal } from "./attempt.js";
+import { type Attempt, describeFailure, isRefusal } from "./attempt.js";
 import { warnOfBlock, warnOfRetriedChallenge } from "./block-warnings.js";
 import { crawlLog } from "./crawl-log.js";
 import type { PageRequest } from "./credentials.js";
@@ -11,7 +10,7 @@ import type { Turn } from "./forwarder.js";
 import type { HostMemory } from "./host-memory.js";
 import type { Asking, Exchange, PageState } from "./page-state.js";
 import { isRobotsTxt } from "./request-kinds.js";
-import { originOf } from "./urls.js";
+import { hostOf, originOf } from "./urls.js";
 
 /**
  * Returns what identifies the exit of a turn in the log. It is missing if each request may have another address. A
@@ -22,13 +21,13 @@ export function addressOf({ gateway, exit, exitIP, proxy }: Turn, hasSession: bo
   return exitIP ?? proxy;
 }
 
-/** Counts a request that has worked. Redirects, robots.txt and control requests are no pages. */
+/** Counts a request that has worked. Redirects and robots.txt are no pages. */
 export function countSuccess(
-  { turn, address, host, request, started, attempt, isControl }: Exchange<PageRequest, unknown>,
+  { turn, address, host, request, started, attempt }: Exchange<PageRequest, unknown>,
   isPage: boolean,
 ): void {
   crawlLog.succeed(host, started, address, turn.limit, isPage, attempt.reply?.status, turn.proxy);
-  if (!isControl) crawlLog.noteOrigin(host, originOf(request));
+  crawlLog.noteOrigin(host, originOf(request));
 }
 
 /** Tells the log why a page has not ended yet, unless its first request is simply slow. */
@@ -43,14 +42,14 @@ export function tellOfLongWait({ target, deadline, lastFailure, obstacle, sendsS
   crawlLog.tellOfLongWait(target, reason, advice, Boolean(lastFailure));
 }
 
-/** Tells the crawl's log of an exchange. A failure of the page's own request is counted only later. */
+/** Tells the crawl's log of an exchange. A failure is counted only later. */
 export function logExchange<R extends PageRequest, T>(
   page: PageState<R, T>,
   exchange: Exchange<R, T>,
   hosts: HostMemory<R>,
 ): void {
   const { browser, place } = page.sender;
-  const { turn, host, isControl } = exchange;
+  const { turn, host } = exchange;
   const { reply, block, isGood } = exchange.attempt;
   if (isGood && !turn.limit?.heldBack && place?.isWanted?.()) {
     crawlLog.holdBack(host, exchange.started, { by: "Concurrency" });
@@ -59,10 +58,22 @@ export function logExchange<R extends PageRequest, T>(
   if (showsChallenge && reply && block) {
     if (isRefusal(reply.status)) warnOfRetriedChallenge(host, block, reply.status);
   }
-  if (isControl && isGood && reply?.status === 200) countSuccess(exchange, false);
-  page.hasControlFailed = isControl && !isGood;
-  if (page.hasControlFailed) crawlLog.noteFailedControl(host, exchange.address);
-  if (!isControl && !isGood) page.countFailure = failureCounter(page, exchange, hosts);
+  page.hasControlFailed = false;
+  if (!isGood) page.countFailure = failureCounter(page, exchange, hosts);
+}
+
+/** Tells the crawl's log of the control request of the page's present turn. */
+export function logControl<R extends PageRequest, T>(
+  page: PageState<R, T>,
+  failed: R,
+  { isGood, reply }: Attempt<unknown>,
+  { address, started }: Pick<Exchange<R, T>, "address" | "started">,
+): void {
+  const { limit, proxy } = page.turn;
+  const host = hostOf(failed.url);
+  page.hasControlFailed = !isGood;
+  if (!isGood) crawlLog.noteFailedControl(host, address);
+  else if (reply?.status === 200) crawlLog.succeed(host, started, address, limit, false, reply.status, proxy);
 }
 
 /** Returns the function that counts this failure, once an answer of the forwarder asks for no more control requests. */
@@ -84,7 +95,7 @@ function failureCounter<R extends PageRequest, T>(
     const isNeverLost = page.behind || isForProgram || isRobotsTxt(request);
     const isLost = answer.action === "Stop" && !isNeverLost;
     const isRetry = (exchange.followsFailure && !page.hasControlFailed) || isRobotsTxt(request);
-    const facts = { proxy: exchange.turn.proxy, isLost, isRetry, lacksControl: !hosts.hasControl(request) };
+    const facts = { proxy: exchange.turn.proxy, isLost, isRetry, lacksControl: !hosts.hasServed(request) };
     const failure = { ...describeFailure(attempt, answer, browser), ...facts, origin: originOf(request) };
     page.asking.lastFailure = failure.answer;
     crawlLog.fail(host, exchange.started, exchange.address, failure);

@@ -1,12 +1,12 @@
 // The loop of all adapters: take a turn, send the request, report the response, and do what the forwarder says.
 //
 // A "turn" is the forwarder's permission to send one request through one exit. A "page" is one URL with all its
-// attempts, and a "hop" is a request that follows a redirect. A "control request" repeats a request that has worked
-// before, to show whether the exit or the page is at fault. An "anonymous" one has no login, so that the forwarder can
-// compare exits with it. A `Place` is a page's right to be one of those that load at a time.
+// attempts, and a "hop" is a request that follows a redirect. A "control request" asks for the front page, to show
+// whether the exit or the page is at fault. A `Place` is a page's right to be one of those that load at a time.
 //
-// To follow a page, read `#load`. In each turn, `#send` sends a request, and `#handle` passes its result to `#accept`
-// or `#reject`. These report it, and get the next turn. A page without a good response ends in `#giveUp`.
+// To follow a page, read `#load`. In each turn, `#send` sends the page's request, and `#handle` passes its result to
+// `#accept` or `#reject`. These report it, and get the next turn. A turn for a control request goes to `#testExit`
+// instead. A page without a good response ends in `#giveUp`.
 //
 // A page has one turn at a time, `page.turn`. A report ends it. With `#asker.ask`, the answer to that report is the
 // next turn, whereas after `#finish` the page has none. Before it asks, a page enters its place at the next host.
@@ -31,10 +31,18 @@ import { Forwarder, LeaseError, type Turn } from "./forwarder.js";
 import { HostMemory } from "./host-memory.js";
 import { Judge, type Judgement } from "./judge.js";
 import { checkOptions, type LeaseOptions } from "./options.js";
-import { type Asking, beginPage, type Exchange, type GivenUpBlock, type PageState, type Sender } from "./page-state.js";
+import {
+  type Asking,
+  beginPage,
+  type Exchange,
+  type GivenUpBlock,
+  type PageState,
+  type Refusal,
+  type Sender,
+} from "./page-state.js";
 import { IDEMPOTENT_METHODS, isRobotsTxt, SAFE_METHODS } from "./request-kinds.js";
 import { pause, TurnAsker } from "./turn-asker.js";
-import { addressOf, countSuccess, logExchange, tellOfLongWait } from "./turn-log.js";
+import { addressOf, countSuccess, logControl, logExchange, tellOfLongWait } from "./turn-log.js";
 import { hostOf, originOf } from "./urls.js";
 
 /** The time after its deadline that a page waits for its last report, so that the next page does not overtake that. */
@@ -55,6 +63,8 @@ const MAX_WAITING_PAGES = 1000;
 const MAX_PATH_LENGTH = 500;
 /** The longest wait for a comparison of exits, by a program that already has its error page. */
 const COMPARISON_SECONDS = 10;
+/** The fields that tell the forwarder that we can send control requests. */
+const OFFERS_CONTROL = { control: true, anonymousControl: true, frontPage: true };
 
 /**
  * Moves a page to the request that its turn is for, and returns the chain that ends with that request. After a failure,
@@ -64,8 +74,6 @@ function planChain<R extends PageRequest, T>(page: PageState<R, T>): R[] {
   const { turn, refused } = page;
   if (turn.action === "Fetch") page.start = page.next;
   if (!refused) return page.next;
-  // A control request is about the request that has failed.
-  if (turn.action === "Control") return refused.chain;
   const repeatsFailedHop = turn.action === "Follow" && page.next === page.start;
   if (repeatsFailedHop) page.next = refused.chain;
   return page.next;
@@ -154,8 +162,11 @@ export class Turns<R extends PageRequest> {
     const page = beginPage(first, turn, sender, asking, behind);
     try {
       do {
-        const exchange = await this.#send(page);
-        const loaded = await this.#handle(page, exchange);
+        if (page.refused && page.turn.action === "Control") {
+          await this.#testExit(page, page.refused);
+          continue;
+        }
+        const loaded = await this.#handle(page, await this.#send(page));
         if (loaded) return loaded;
       } while (!page.hasGivenBackTurn && page.turn.action !== "Stop");
     } catch (error) {
@@ -170,26 +181,22 @@ export class Turns<R extends PageRequest> {
     return this.#giveUp(page);
   }
 
-  /** Sends what the turn asks for: the page's own request, or a control request. */
+  /** Sends the page's own request. */
   async #send<T>(page: PageState<R, T>): Promise<Exchange<R, T>> {
     const { sender, asking, turn } = page;
     const planned = planChain(page);
     let request = planned.at(-1) as R;
     const host = hostOf(request.url);
 
-    let control: R | undefined;
-    if (turn.anonymous) control = this.#hosts.anonymousRequest(request, turn, sender, page.anonymousRequests);
-    else if (turn.action === "Control") control = await asking.deadline.race(this.#hosts.renewControl(request, sender));
-    const isControl = Boolean(control);
-    const isRepetition = !isControl && page.usedRequests.has(request);
+    const isRepetition = page.usedRequests.has(request);
     page.usedRequests.add(request);
     if (isRepetition) request = await this.#renew(request, sender, asking);
 
     const started = seconds();
     const followsFailure = Boolean(page.refused);
-    if (!isControl && !IDEMPOTENT_METHODS.includes(request.method)) page.isRefusalStale = true;
-    let attempt = await this.#timedAttempt(page, control ?? request, started);
-    if (!isControl && this.#hosts.repeatsWithCookie(request, attempt, sender)) {
+    if (!IDEMPOTENT_METHODS.includes(request.method)) page.isRefusalStale = true;
+    let attempt = await this.#timedAttempt(page, request, started);
+    if (this.#hosts.repeatsWithCookie(request, attempt, sender)) {
       // The forwarder hears only of the second response, so that it does not blame the exit for the first.
       await pause(1000 * (attempt.report.retryAfterSeconds ?? 0), sender.signal);
       request = await this.#renew(request, sender, asking);
@@ -197,13 +204,13 @@ export class Turns<R extends PageRequest> {
       this.#hosts.noteRepeat(host, Boolean(attempt.isGood));
     }
     page.usedRequests.add(request);
-    if (!isControl) page.attempts++;
+    page.attempts++;
 
     const chain = [...planned.slice(0, -1), request];
     const address = addressOf(turn, this.forwarder.hasSession);
     const challenge = attempt.block && isChallenge(attempt.block) && !attempt.reply?.hasFailedChallenge;
     const isForProgram = challenge && this.forwarder.hasSession;
-    const sent = { turn, address, host, request, chain, started, isControl, isRepetition, followsFailure };
+    const sent = { turn, address, host, request, chain, started, isRepetition, followsFailure };
     return { ...sent, attempt, challenge, isForProgram };
   }
 
@@ -219,23 +226,20 @@ export class Turns<R extends PageRequest> {
   /** Returns the page if the program gets this response. Otherwise the page has a new turn, or has given its turn back. */
   async #handle<T>(page: PageState<R, T>, exchange: Exchange<R, T>): Promise<Loaded<R, T> | undefined> {
     const { sender, refused } = page;
-    const { request, attempt, isControl } = exchange;
+    const { request, attempt } = exchange;
+    const { reply } = attempt;
     const isReplay = exchange.isRepetition && !sender.signsAgain?.(request);
     if (isReplay && refused && isRejectedReplay(request, refused, attempt)) {
       // Only the program can sign the request again, so it gets the failure that it would have got without us.
       await this.#giveBackTurn(page);
       return undefined;
     }
-    const ownReply = isControl ? undefined : attempt.reply;
-    if (ownReply) {
-      const isOffered = this.#hosts.offerCookie(page, exchange);
-      if (isOffered) {
-        await this.#finish(page);
-        return marked(ownReply, exchange.chain);
-      }
+    if (reply && this.#hosts.offerCookie(page, exchange)) {
+      await this.#finish(page);
+      return marked(reply, exchange.chain);
     }
     logExchange(page, exchange, this.#hosts);
-    if (ownReply && attempt.isGood) return await this.#accept(page, exchange, ownReply);
+    if (reply && attempt.isGood) return await this.#accept(page, exchange, reply);
     await this.#reject(page, exchange);
     return undefined;
   }
@@ -284,52 +288,48 @@ export class Turns<R extends PageRequest> {
     page.turn = await this.#asker.ask(asking, fields).catch((error) => this.#asker.takeTurn(asking, error));
   }
 
-  /** Discards the response to a control request or a failed one, and lets the forwarder say how the page goes on. */
-  async #reject<T>(page: PageState<R, T>, exchange: Exchange<R, T>): Promise<void> {
-    const { attempt, chain, isControl } = exchange;
+  /** Discards a failed response, and lets the forwarder say how the page goes on. */
+  async #reject<T>(page: PageState<R, T>, { attempt, chain, challenge }: Exchange<R, T>): Promise<void> {
     await attempt.reply?.discard?.();
-    if (!page.refused || !isControl) {
-      page.refused = { ...attempt, chain };
-      page.isRefusalStale = false;
-    }
-    if (attempt.block && !isControl) page.blockPages++;
-    await this.#reportAndAskAgain(page, exchange, page.refused);
+    page.refused = { ...attempt, chain };
+    page.isRefusalStale = false;
+    if (attempt.block) page.blockPages++;
+    await this.#reportAndAskAgain(page, page.refused, {
+      ...attempt.report,
+      block: attempt.block?.name,
+      challenge,
+      impatient: !page.sender.isOfCrawler && this.options.wait === undefined,
+      badCertificate: isBadCertificate(attempt.error),
+    });
+  }
+
+  /** Sends the control request that the forwarder has asked for after a failure, and reports it. */
+  async #testExit<T>(page: PageState<R, T>, refused: Refusal<R, T>): Promise<void> {
+    const { sender, asking, turn } = page;
+    const failed = refused.chain.at(-1) as R;
+    const started = seconds();
+    asking.sendsSince = started;
+    const attempt = await this.#judge.control(failed, turn, sender, asking.deadline);
+    asking.sendsSince = undefined;
+    logControl(page, failed, attempt, { address: addressOf(turn, this.forwarder.hasSession), started });
+    await this.#reportAndAskAgain(page, refused, { ...attempt.report, block: attempt.block?.name });
   }
 
   /** Reports a control request or a failed one, and takes the page's next turn. */
-  async #reportAndAskAgain<T>(page: PageState<R, T>, exchange: Exchange<R, T>, refused: Attempt<T>): Promise<void> {
+  async #reportAndAskAgain<T>(page: PageState<R, T>, refused: Refusal<R, T>, report: object): Promise<void> {
     const { sender, asking, turn } = page;
-    const { request } = exchange;
+    const request = refused.chain.at(-1) as R;
     page.next = page.start;
     aimAt(asking, page.start.at(-1) as R);
     await sender.place?.enter(asking.target, sender.signal);
     const idempotent = IDEMPOTENT_METHODS.includes(request.method);
     const hadNoEffect = refused.hadNoEffect && !sender.followsRedirects;
     const retry = !page.behind && (idempotent || hadNoEffect);
-    const control = retry && this.#hosts.hasControl(request);
-    const fields = { id: turn.id, ...this.#reportOfFailure(sender, exchange), idempotent, retry, control };
+    const ofPage = { idempotent, retry, browser: sender.browser, robotsTxt: isRobotsTxt(request), hop: turn.hop };
+    const fields = { id: turn.id, ...report, ...ofPage, ...OFFERS_CONTROL };
     const mayBeOutage = !refused.reply && performance.now() < page.outageEnd;
     const restart = (error: unknown) => this.#restart(page, error, { retry, mayBeOutage });
     page.turn = await this.#asker.ask(asking, fields, page.countFailure).catch(restart);
-  }
-
-  /** Returns what the forwarder hears about a control request or a failed one, and about the ways to test it. */
-  #reportOfFailure<T>(sender: Sender<R, T>, { turn, request, attempt, challenge }: Exchange<R, T>): object {
-    const fields: Record<string, unknown> = {
-      ...attempt.report,
-      browser: sender.browser,
-      robotsTxt: isRobotsTxt(request),
-      block: attempt.block?.name,
-      challenge,
-      hop: turn.hop,
-    };
-    if (turn.action !== "Control") {
-      fields.anonymousControl = true;
-      fields.impatient = !sender.isOfCrawler && this.options.wait === undefined;
-      fields.badCertificate = isBadCertificate(attempt.error);
-    }
-    if (!sender.browser) fields.frontPage = true;
-    return fields;
   }
 
   /** Takes a new turn after the forwarder has answered a report with an error, or stops the page. */
@@ -404,18 +404,14 @@ export class Turns<R extends PageRequest> {
    * which is carried out here. The program gets its page in any case.
    */
   async #reportErrorPage<T>(request: R, turn: Turn, report: object, sender: Sender<R, T>, asking: Asking) {
-    const control = this.#hosts.hasControl(request);
-    const offered = { idempotent: SAFE_METHODS.includes(request.method), anonymousControl: true, frontPage: true };
+    const offered = { idempotent: SAFE_METHODS.includes(request.method), ...OFFERS_CONTROL };
     const deadline = new Deadline(asking.target, COMPARISON_SECONDS);
     const comparing = { ...asking, deadline, signal: anySignal(sender.signal, deadline.signal) };
-    const requests = new Map<string, R>();
     let latestTurn = turn;
     try {
-      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, control, ...offered });
+      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, ...offered });
       while (latestTurn.action === "Control") {
-        const test = this.#hosts.anonymousRequest(request, latestTurn, sender, requests);
-        const attempt = await this.#judge.attempt(test, latestTurn, sender, deadline);
-        await attempt.reply?.discard?.();
+        const attempt = await this.#judge.control(request, latestTurn, sender, deadline);
         latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...attempt.report });
       }
     } catch {
@@ -433,7 +429,7 @@ export class Turns<R extends PageRequest> {
     const { chain } = loaded;
     const request = chain.at(-1) as R;
     const host = hostOf(request.url);
-    const extent = this.#hosts.hasControl(request) && !crawlLog.keepsRefusing(host) ? "somePages" : "everyExit";
+    const extent = this.#hosts.hasServed(request) && !crawlLog.keepsRefusing(host) ? "somePages" : "everyExit";
     if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? extent : "page", sender.browser);
     if (this.options.raiseRefused) {
       const text = `${host} answers this page with ${block.title} (${block.name})`;
