@@ -16,12 +16,12 @@ from types import ModuleType, SimpleNamespace
 
 import pytest
 
-from crawl_leases._rule import attempt, breaker, fallbacks, hops, host, moves, retry, slowdown, strikes
+from crawl_leases._rule import attempt, breaker, controls, fallbacks, hops, host, moves, retry, slowdown, strikes
 from crawl_leases._rule.backoff import LeaseBackoff
 
 CASES = json.loads((Path(__file__).parents[4] / "testing/retry-cases.json").read_text())["cases"]
 #: Each module comes after those that it imports.
-MODULES = (attempt, breaker, slowdown, fallbacks, host, strikes, hops, moves, retry)
+MODULES = (attempt, breaker, controls, slowdown, fallbacks, host, strikes, hops, moves, retry)
 RULE = SimpleNamespace(**{name: value for module in MODULES for name, value in vars(module).items()})
 #: The keys of a step that become fields of an attempt as they are.
 FACTS = (
@@ -54,6 +54,8 @@ class Player:
         self.rule = rule
         self.now = 0.0
         self.site = rule.Host(case.get("patience", rule.RETRY_DEADLINE))
+        for kind in case.get("frontPageHasFailed", ()):
+            self.site.controls.note(rule.Attempt("", rule.Kind(kind), 0, 0))
         #: The rule's `Retries` and the PAGE_FACTS of each page, by its name.
         self.pages = {}
         self.page_facts = {}
@@ -119,16 +121,25 @@ class Player:
         needs_control_connect = page.needs_control_connect(self.site, sent)
         needs_control = page.needs_control(self.site, sent)
         control = None
+        needs_second_opinion = False
         if needs_control and step.get("control"):
-            control = self._attempt(step, sent.exit, step["control"], self.now + TICK, self.now + 2 * TICK)
-            self.now += 2 * TICK
-            if step["control"] == "Ok":
+            control = self._control(step, sent, step["control"])
+            self.site.controls.note(control)
+            needs_second_opinion = page.needs_second_opinion(self.site, sent, control)
+            if needs_second_opinion and "missing" in step:
+                control = self._second_opinion(step, sent, control)
+            if self.site.controls.proves_nothing(sent, control):
+                sent = replace(sent, has_control_page=False)
+                control = None
+            elif control.kind is self.rule.Kind.OK:
                 del self.streak_of_exit[sent.exit]
         decision = page.fail(self.site, sent, control)
         self.backoff_of_lease[step.get("lease", sent.exit)] = decision.backoff
         return {
             "needsControlConnect": needs_control_connect,
             "needsControl": needs_control,
+            "needsSecondOpinion": needs_second_opinion,
+            "usesMissingPage": self.site.controls.page is self.rule.ControlPage.MISSING,
             "owner": decision.owner,
             "delay": decision.delay,
             "fallsBack": decision.falls_back,
@@ -138,6 +149,20 @@ class Player:
             "leavesExit": decision.leaves_exit,
             "leaseDelay": max(0, decision.backoff.until - sent.ended),
         }
+
+    def _control(self, step, sent, kind):
+        self.now += 2 * TICK
+        return self._attempt(step, sent.exit, kind, self.now - TICK, self.now)
+
+    def _second_opinion(self, step, sent, front):
+        """Plays the request for a missing page, and returns the control request that counts."""
+        missing = self._control(step, sent, step["missing"])
+        opinion = self.site.controls.weigh(sent, front, missing)
+        is_confirmed = opinion is self.rule.Opinion.NEEDS_OTHER_EXIT and step.get("otherExit") == "Ok"
+        if opinion is not self.rule.Opinion.OVERRULES and not is_confirmed:
+            return front
+        self.site.controls.use_missing_page(was_served=is_confirmed or step["missing"] == "Ok")
+        return missing
 
     def _attempt(self, step, exit, kind, started, ended, status=None):
         """Builds the rule's `Attempt` from the facts in a step."""
