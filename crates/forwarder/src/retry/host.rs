@@ -1,8 +1,7 @@
 //! What the attempts at all pages have shown about one host and its exits.
 //!
 //! A *page* is one URL with all attempts at it, and a *streak* is a run of failures without a success in between. A *cut*
-//! is a request that gets no response. A *strike* is a failure that may be due to the page or to its exit. A *control
-//! request* asks the same exit for a page that has worked before. Times are seconds.
+//! is a request that gets no response. A *strike* is a failure that may be due to the page or to its exit. Times are seconds.
 //!
 //! An exit is *blamed* once a failure has proved to be its fault, until a request that began later works. A host is *flaky*
 //! for a while after it has refused a good page to a gateway, or to an exit that had worked.
@@ -13,6 +12,7 @@ use std::collections::HashMap;
 
 use super::attempt::{Attempt, Kind, NEVER, RETRY_DEADLINE, SUSPECT_STREAK};
 use super::breaker::{Breaker, HostStreak, Phase, Success};
+use super::controls::Controls;
 use super::fallbacks::Fallbacks;
 use super::slowdown::Slowdown;
 
@@ -61,13 +61,17 @@ impl ExitRecord {
         self.is_blamed() || self.failures + 1 >= SUSPECT_STREAK
     }
 
+    fn end_failures(&mut self) {
+        self.failures = 0;
+        self.cuts = 0;
+    }
+
     /// Counts an attempt through this exit. One without a tunnel has not reached the host, and so is no failure here.
     fn add(&mut self, attempt: &Attempt) {
         self.seen_at = attempt.ended;
         if attempt.kind == Kind::Ok {
             self.worked_from = self.worked_from.max(attempt.started);
-            self.failures = 0;
-            self.cuts = 0;
+            self.end_failures();
         } else if attempt.kind != Kind::NoTunnel {
             self.failures += 1;
             self.cuts = if attempt.kind == Kind::NoResponse {
@@ -87,6 +91,7 @@ impl ExitRecord {
 pub(crate) struct Host {
     pub(crate) breaker: Breaker,
     pub(super) fallbacks: Fallbacks,
+    pub(crate) controls: Controls,
     slowdown: Slowdown,
     exits: HashMap<String, ExitRecord>,
     /// When its latest successful request began.
@@ -95,6 +100,8 @@ pub(crate) struct Host {
     pub(super) recovered_at: f64,
     /// The status with which a page has last proved bad.
     pub(super) bad_status: Option<u16>,
+    /// How many pages have begun to fail since one last came.
+    pub(super) failed_pages: u32,
     /// The most strikes after which a page has come.
     pub(super) longest_search: u32,
     /// When it last refused a good page to an exit that had worked.
@@ -114,11 +121,13 @@ impl Host {
         Self {
             breaker: Breaker::new(patience),
             fallbacks: Fallbacks::default(),
+            controls: Controls::new(),
             slowdown: Slowdown::default(),
             exits: HashMap::new(),
             worked_from: NEVER,
             recovered_at: NEVER,
             bad_status: None,
+            failed_pages: 0,
             longest_search: 0,
             flaky_at: NEVER,
             last_end: NEVER,
@@ -228,16 +237,27 @@ impl Host {
         self.last_end = now;
         self.exit_mut(&attempt.exit).add(attempt);
         if attempt.kind == Kind::Ok {
-            return self.succeed(attempt);
+            self.end_outage(attempt);
+            self.worked_from = self.worked_from.max(attempt.started);
+            return;
         }
+        self.failed_pages += u32::from(is_new_page);
         self.breaker.fail(attempt, is_new_page);
         if self.has_worked() {
             self.slowdown.fail(attempt);
         }
     }
 
+    /// Records a served front page that clears no exit. It shows only that the host and the proxy
+    /// are up.
+    pub(super) fn note_front_page(&mut self, control: &Attempt) {
+        self.exit_mut(&control.exit).end_failures();
+        self.end_outage(control);
+    }
+
     /// Records that a page has been loaded after this number of strikes.
     pub(super) fn note_page(&mut self, strikes: u32, is_robots_txt: bool) {
+        self.failed_pages = 0;
         self.longest_search = self.longest_search.max(strikes);
         if !is_robots_txt {
             self.breaker.note_success(Success::Page);
@@ -268,8 +288,8 @@ impl Host {
         self.exits.entry(name.to_owned()).or_insert(ExitRecord::NEW)
     }
 
-    fn succeed(&mut self, attempt: &Attempt) {
-        // An outage ends here. This is checked first, because `end_streak` resets the breaker.
+    fn end_outage(&mut self, attempt: &Attempt) {
+        // This is checked first, because `end_streak` resets the breaker.
         if self.has_tripped_breaker() {
             self.recovered_at = attempt.ended;
             self.flaky_at = NEVER;
@@ -277,7 +297,6 @@ impl Host {
         self.end_streak();
         self.slowdown.succeed();
         self.breaker.note_success(Success::Response);
-        self.worked_from = self.worked_from.max(attempt.started);
     }
 
     /// Ends the host's streak after a better exit was found, because the failures so far were those of one exit.

@@ -9,6 +9,7 @@
 mod attempt;
 mod backoff;
 mod breaker;
+mod controls;
 mod explain;
 mod fallback_retries;
 mod fallbacks;
@@ -27,6 +28,7 @@ pub(crate) use self::attempt::{
     SUSPECT_STREAK, Tie,
 };
 pub(crate) use self::backoff::LeaseBackoff;
+pub(crate) use self::controls::{ControlPage, Opinion};
 pub(crate) use self::fallback_retries::FallbackRetries;
 pub(crate) use self::host::Host;
 pub(crate) use self::moves::{does_better, needs_comparison};

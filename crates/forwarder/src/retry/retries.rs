@@ -4,7 +4,7 @@
 //! [`Retries::succeed`] or [`Retries::fail`]. A failure takes three steps:
 //!
 //! 1. [`evidence`] weighs whether the page or its exit is at fault. The caller first asks it whether that needs a *control
-//!    request*, which asks the same exit for a page that has worked before.
+//!    request*, which [`super::controls`] describes.
 //! 2. [`finding`] records the attempt, and says what it shows. [`super::table`] has a *row* for each such finding, which
 //!    says who is at fault (the `Owner`) and when to retry.
 //! 3. [`next`] applies the limits to that row, and says where the page goes on.
@@ -50,6 +50,8 @@ pub(crate) struct Retries {
     has_had_bad_certificate: bool,
     /// Whether its last failure was a known block page.
     was_blocked: bool,
+    /// Whether it has been retried for long because its control requests fail too.
+    has_waited_long: bool,
     /// Whether the page is robots.txt. Clients say this only when an attempt has failed.
     is_robots_txt: bool,
 }
@@ -81,9 +83,12 @@ impl Retries {
         if is_robots_txt {
             return Vec::new();
         }
+        let now = attempt.ended;
+        if self.has_waited_long || !host.has_parallel_requests(now) {
+            host.controls.note_page(self.has_waited_long);
+        }
         // The page works, so its strikes were due to their exits. Those from before the end of an outage were not, and
         // neither were the failures of a proxy.
-        let now = attempt.ended;
         let mut blamed: Vec<_> = self
             .strikes
             .all()

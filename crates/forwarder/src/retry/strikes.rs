@@ -1,9 +1,9 @@
 //! A strike is a failure that may be due to the page or to its exit. This module says how many of them a page gets.
 //!
-//! A *page* is one URL with all attempts at it. It is *bad* if it fails through exits that serve other pages. A *control
-//! request* asks the same exit for a page that has worked before, and a *hop* is a request that follows a redirect.
+//! A *page* is one URL with all attempts at it. It is *bad* if it fails through exits that serve other pages. A *hop*
+//! is a request that follows a redirect.
 
-use super::attempt::{Attempt, Kind};
+use super::attempt::Attempt;
 use super::host::Host;
 
 /// The number of strikes with the same status that show a bad page.
@@ -12,10 +12,6 @@ const STRIKES: u32 = 3;
 const BAD_STATUS_STRIKES: u32 = 2;
 /// The strikes of a page that is told to wait. They use none of its retries.
 const RATE_LIMITED_STRIKES: u32 = 11;
-/// The strikes of a robots.txt that gets a 403. They are fewer, because all requests to its site wait for it.
-const ROBOTS_TXT_STRIKES: u32 = 2;
-/// The strikes of a robots.txt that is told to wait.
-const ROBOTS_TXT_RATE_LIMITED_STRIKES: u32 = 3;
 /// The most strikes that are forgiven because their exits have since refused good pages too.
 const MAX_FORGIVEN: u32 = 10;
 /// A *free* strike uses none of a page's retries. Through a gateway with banned addresses, a page gets up to `SEARCH_FACTOR`
@@ -80,12 +76,7 @@ impl Strikes {
         }
         let free = self.count_free_strikes(host, attempt);
         if attempt.asks_to_wait() {
-            let most = if attempt.is_robots_txt {
-                ROBOTS_TXT_RATE_LIMITED_STRIKES
-            } else {
-                RATE_LIMITED_STRIKES
-            };
-            return self.count_recent() + 1 >= most + free;
+            return self.count_recent() + 1 >= RATE_LIMITED_STRIKES + free;
         }
         let used_retries = self.used + count(self.counted(host).filter(|it| !it.asks_to_wait()));
         if used_retries >= self.limit + free {
@@ -93,7 +84,7 @@ impl Strikes {
         }
         let with_same_status =
             count(self.counted(host).filter(|it| it.status == attempt.status)) + 1;
-        enough_with_status(host, attempt).is_some_and(|enough| with_same_status >= enough)
+        self.enough_with_status(host, attempt).is_some_and(|enough| with_same_status >= enough)
     }
 
     /// Whether the exit of the last strike has served other pages since, which makes a control request unnecessary.
@@ -129,21 +120,23 @@ impl Strikes {
         let most = (SEARCH_FACTOR * host.longest_search).min(MAX_FREE_STRIKES);
         count(strikes.filter(|it| it.is_refusal())).min(most)
     }
-}
 
-/// Returns how many strikes with this status show a bad page, or `None` if the page gets all its retries.
-fn enough_with_status(host: &Host, attempt: &Attempt) -> Option<u32> {
-    if attempt.is_robots_txt {
-        return (attempt.kind == Kind::Forbidden).then_some(ROBOTS_TXT_STRIKES);
+    /// Returns how many strikes with this status show a bad page, or `None` if the page gets all its retries.
+    fn enough_with_status(&self, host: &Host, attempt: &Attempt) -> Option<u32> {
+        if attempt.status? < 400 {
+            return None; // Errors without a response and captchas come and go.
+        }
+        if attempt.has_rate || host.is_flaky(attempt.ended) {
+            return None;
+        }
+        if attempt.status == host.bad_status {
+            return Some(BAD_STATUS_STRIKES);
+        }
+        // If only the front page could speak against this page, its next exit may be the first
+        // that is not banned.
+        let can_tell = attempt.keeps_exit()
+            || host.controls.clears_exit(attempt)
+            || self.have_others_worked(host, attempt);
+        (can_tell && !attempt.is_gateway).then_some(STRIKES)
     }
-    if attempt.status? < 400 {
-        return None; // Errors without a response and captchas come and go.
-    }
-    if attempt.has_rate || host.is_flaky(attempt.ended) {
-        return None;
-    }
-    if attempt.status == host.bad_status {
-        return Some(BAD_STATUS_STRIKES);
-    }
-    (!attempt.is_gateway).then_some(STRIKES)
 }

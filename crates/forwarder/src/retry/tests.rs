@@ -131,8 +131,12 @@ struct Run {
 
 impl Run {
     fn new(case: &Value) -> Self {
+        let mut host = Host::new(case["patience"].as_f64().unwrap_or(RETRY_DEADLINE));
+        for kind in case["frontPageHasFailed"].as_array().into_iter().flatten() {
+            host.controls.note(&request(case, "", kind, 0.0, 0.0));
+        }
         Self {
-            host: Host::new(case["patience"].as_f64().unwrap_or(RETRY_DEADLINE)),
+            host,
             host_has_worked: case["hostHasWorked"] == true,
             now: 0.0,
             retries: number(&case["retries"]).unwrap_or(DEFAULT_RETRIES),
@@ -167,7 +171,7 @@ impl Run {
         let mut decided = if sent.kind == Kind::Ok {
             self.succeed(names, &sent)
         } else {
-            self.fail(step, names, &sent)
+            self.fail(step, names, &mut sent)
         };
         decided["compares"] = compares.into();
         decided
@@ -212,32 +216,56 @@ impl Run {
         json!({"blamed": blamed, "leavesExit": sent.has_better_exit})
     }
 
-    /// Plays the control request of a step, which follows after a gap.
-    fn send_control(&mut self, step: &Value, exit: &str) -> Attempt {
+    /// Plays a control request that ends with this kind, after a gap.
+    fn send_control(&mut self, step: &Value, exit: &str, kind: &Value) -> Attempt {
         self.now += 2.0 * DEFAULT_SECONDS;
-        let started = self.now - DEFAULT_SECONDS;
-        let control = request(step, exit, &step["control"], started, self.now);
-        if control.kind == Kind::Ok {
-            *self.streak_mut(exit) = ExitStreak::default();
+        request(step, exit, kind, self.now - DEFAULT_SECONDS, self.now)
+    }
+
+    /// Plays the request for a missing page, and returns the control request that counts.
+    fn ask_second_opinion(&mut self, step: &Value, sent: &Attempt, front: Attempt) -> Attempt {
+        let missing = self.send_control(step, &sent.exit, &step["missing"]);
+        let controls = &mut self.host.controls;
+        let opinion = controls.weigh(sent, &front, &missing);
+        let is_confirmed = opinion == Opinion::NeedsOtherExit && step["otherExit"] == "Ok";
+        if opinion != Opinion::Overrules && !is_confirmed {
+            return front;
         }
-        control
+        controls.use_missing_page(is_confirmed || missing.kind == Kind::Ok);
+        missing
     }
 
     /// Lets the rule decide about a request that has failed, after a control request if it asks for one.
-    fn fail(&mut self, step: &Value, names: &Names, sent: &Attempt) -> Value {
+    fn fail(&mut self, step: &Value, names: &Names, sent: &mut Attempt) -> Value {
         let needs_control_connect = Retries::needs_control_connect(&self.host, sent);
         let needs_control = self.pages[&names.page].needs_control(&self.host, sent);
-        let control = if needs_control && step["control"].is_string() {
-            Some(self.send_control(step, &names.exit))
-        } else {
-            None
-        };
+        let mut needs_second_opinion = false;
+        let mut control = None;
+        if needs_control && step["control"].is_string() {
+            let mut answer = self.send_control(step, &names.exit, &step["control"]);
+            self.host.controls.note(&answer);
+            needs_second_opinion =
+                self.pages[&names.page].needs_second_opinion(&self.host, sent, &answer);
+            if needs_second_opinion && step["missing"].is_string() {
+                answer = self.ask_second_opinion(step, sent, answer);
+            }
+            if answer.kind == Kind::Ok {
+                *self.streak_mut(&names.exit) = ExitStreak::default();
+            }
+            if self.host.controls.proves_nothing(sent, &answer) {
+                sent.has_control_page = false;
+            } else {
+                control = Some(answer);
+            }
+        }
         let page = self.pages.get_mut(&names.page).unwrap();
         let lease = self.leases.entry(names.lease.clone()).or_default();
         let decision = page.fail(&mut self.host, lease, sent, control.as_ref());
         json!({
             "needsControlConnect": needs_control_connect,
             "needsControl": needs_control,
+            "needsSecondOpinion": needs_second_opinion,
+            "usesMissingPage": self.host.controls.page() == ControlPage::Missing,
             "owner": format!("{:?}", decision.owner),
             "delay": decision.delay,
             "fallsBack": decision.falls_back,

@@ -1,11 +1,11 @@
 //! Collects the evidence on whether the page or its exit has caused a failure, and says when a further test is needed.
 //!
 //! A *page* is one URL with all attempts at it, and a *strike* is a failure that may be due to either of the two. There are
-//! two tests. A *control request* asks the same exit for a page that has worked before, and a *control CONNECT* asks its
+//! two tests. A *control request* asks the same exit for the front page, and a *control CONNECT* asks its
 //! proxy for a tunnel to the target of its health check. A *streak* is a run of failures without a success in between.
 
 use super::Retries;
-use crate::retry::attempt::{Attempt, Kind, MAX_PAUSE, SUSPECT_STREAK};
+use crate::retry::attempt::{Attempt, DEFAULT_RETRIES, Kind, MAX_PAUSE, SUSPECT_STREAK};
 use crate::retry::host::Host;
 
 /// The length of a streak through a gateway that causes a control request.
@@ -33,14 +33,14 @@ impl Retries {
         host.streak().failures >= SUSPECT_STREAK || !host.has_worked()
     }
 
-    /// Whether to request a page that has worked before through the same exit.
+    /// Whether to send a control request through the same exit.
     pub(crate) fn needs_control(&self, host: &Host, attempt: &Attempt) -> bool {
         let has_no_tunnel = matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel);
         let is_explained = has_no_tunnel || attempt.is_bad_certificate || attempt.has_better_exit;
         if is_explained || !attempt.has_control_page {
             return false;
         }
-        if attempt.is_robots_txt || attempt.returns_challenge() || host.is_down() {
+        if attempt.returns_challenge() || host.is_down() {
             return false;
         }
         let evidence = self.evidence(host, attempt, None);
@@ -56,6 +56,26 @@ impl Retries {
             return host.streak().failures >= GATEWAY_SUSPECT_STREAK;
         }
         host.exit(&attempt.exit).needs_control()
+    }
+
+    /// Whether to ask for a missing page too, because too much depends on a front page that may
+    /// mislead.
+    pub(crate) fn needs_second_opinion(&self, host: &Host, attempt: &Attempt, control: &Attempt) -> bool {
+        let controls = &host.controls;
+        if !controls.may_ask_missing_page(control.ended) {
+            return false;
+        }
+        if control.kind != Kind::Ok {
+            // The page would be retried for minutes.
+            return control.has_response() && !controls.was_served() && self.failures >= DEFAULT_RETRIES;
+        }
+        if controls.clears_exit(attempt) || !self.strikes.would_be_last(host, attempt) {
+            return false;
+        }
+        // The page would be given up. That is right for a single bad page that other exits have
+        // not got either.
+        let may_be_banned = attempt.keeps_exit() && attempt.is_refusal();
+        may_be_banned || host.failed_pages > 1 || host.is_flaky(attempt.ended)
     }
 }
 
@@ -73,12 +93,6 @@ impl Retries {
             None => Evidence {
                 blames_exit: self.blames_exit_at_once(host, attempt),
                 others_work: self.strikes.have_others_worked(host, attempt),
-                is_last_strike,
-            },
-            // This control request proves nothing, so the page counts as the cause only once it has had its retries.
-            Some(control) if may_be_used_link(attempt, control) => Evidence {
-                blames_exit: false,
-                others_work: self.tries >= self.limit,
                 is_last_strike,
             },
             Some(control) => Evidence {
@@ -108,10 +122,4 @@ impl Retries {
 /// Whether a host that has never worked gets no tunnel through an exit that serves other hosts.
 pub(super) fn is_unreachable(host: &Host, attempt: &Attempt) -> bool {
     attempt.kind == Kind::NoTunnel && attempt.exit_serves_others && !host.has_worked()
-}
-
-/// Whether the control request may have been forbidden only because its link works once. It then proves nothing, so the
-/// page gets its retries.
-pub(super) fn may_be_used_link(attempt: &Attempt, control: &Attempt) -> bool {
-    control.kind == Kind::Forbidden && attempt.kind != Kind::Forbidden
 }

@@ -1,12 +1,12 @@
 //! Records a failed attempt for its page and its host, and finds out what it shows. That is its *finding*.
 //!
 //! A *page* is one URL with all attempts at it. A *strike* is a failure that may be due to the page or to its exit, and a
-//! *control request* tells the two apart: it asks the same exit for a page that has worked before. A *streak* is a run of
+//! *control request* tells the two apart: it asks the same exit for the front page. A *streak* is a run of
 //! failures without a success in between. A *dead* host is one that the crawl has given up without getting a page.
 
 use super::Retries;
-use super::evidence::{Evidence, is_unreachable, may_be_used_link};
-use crate::retry::attempt::{Attempt, DEFAULT_RETRIES, Kind};
+use super::evidence::{Evidence, is_unreachable};
+use crate::retry::attempt::{Attempt, DEFAULT_RETRIES, Kind, PATIENCE};
 use crate::retry::breaker::BREAKER_FAILURES;
 use crate::retry::host::Host;
 use crate::retry::table::Finding;
@@ -63,9 +63,7 @@ impl Retries {
             return examine_exit(host, attempt, control.unwrap_or(attempt));
         }
         self.strikes.add(attempt);
-        let is_robots_txt_refused = attempt.is_robots_txt && attempt.is_refusal();
-        let can_judge_page =
-            attempt.has_control_page || evidence.others_work || is_robots_txt_refused;
+        let can_judge_page = attempt.has_control_page || evidence.others_work;
         if !can_judge_page && host.streak().failures > 1 {
             return self.examine_host(host, attempt, is_new_exit);
         }
@@ -86,9 +84,20 @@ impl Retries {
             let counts_twice = is_slow && attempt.dead_hosts > 0;
             self.tries += if counts_twice { 2 } else { 1 };
         }
-        if let Some(control) = control.filter(|it| !may_be_used_link(attempt, it)) {
-            let is_new_page = false;
-            host.record(control, is_new_page);
+        if let Some(control) = control {
+            self.record_control(host, attempt, control);
+        }
+    }
+
+    fn record_control(&mut self, host: &mut Host, attempt: &Attempt, control: &Attempt) {
+        if control.kind == Kind::Ok && !host.controls.clears_exit(attempt) {
+            return host.note_front_page(control);
+        }
+        let is_new_page = false;
+        host.record(control, is_new_page);
+        if control.kind == Kind::Forbidden && self.time.seconds >= PATIENCE {
+            self.has_waited_long = true;
+            host.controls.note_long_wait();
         }
     }
 
@@ -107,7 +116,7 @@ impl Retries {
         }
         // A user who has lowered the retries wants no more attempts than that.
         let may_exceed_retries =
-            self.limit >= DEFAULT_RETRIES && !(attempt.is_post || attempt.is_robots_txt);
+            self.limit >= DEFAULT_RETRIES && !attempt.is_post;
         if may_exceed_retries
             && let Some(finding) = find_reason_to_go_on(host, attempt, is_new_exit)
         {
@@ -124,7 +133,7 @@ impl Retries {
     fn examine_strike(&self, host: &mut Host, attempt: &Attempt, evidence: Evidence) -> Finding {
         // If a control request is possible, the page is not given up before something has shown that others work.
         let misses_control =
-            attempt.has_control_page && !(evidence.others_work || attempt.is_robots_txt);
+            attempt.has_control_page && !evidence.others_work;
         if evidence.is_last_strike && !misses_control {
             if self.strikes.all().len() == 1 {
                 return Finding::OnlyStrike;

@@ -131,9 +131,6 @@ pub(super) fn find_move_cause(
     if moves::retry_lacks_exit(host, attempt, owner, delay) {
         return Some(MoveCause::NoOtherLease);
     }
-    if attempt.is_robots_txt {
-        return None;
-    }
     if moves::leaves_without_comparison(host, attempt) {
         return Some(MoveCause::NothingToLose);
     }
