@@ -1,11 +1,11 @@
 """Runs the same cases with our adapters for requests, httpx, aiohttp, Crawlee and curl_cffi.
 
-`shop` is a fake site, and the pools `six` and `one` have six exits and one. A control request repeats a GET that has
-recently worked, to tell a refused page from a banned exit. A plain lease comes from `lease`, without an adapter.
+`shop` is a fake site, and the pools `six` and `one` have six exits and one. A control request is a GET of the front
+page, to tell a refused page from a banned exit. A plain lease comes from `lease`, without an adapter.
 An account is a client with the option `session`, which keeps its exit.
 
 The site always refuses /forbidden, /captcha and /crash. `ban_first` makes it refuse the first exits that visit it, and
-`break_first` makes the first proxy fail. A refused exit only pauses at first, but with `pace=False` it gets a cooldown.
+`break_first` makes the first proxy fail. A refused exit pauses at first, and gets a cooldown only if that lasts.
 """
 
 import asyncio
@@ -137,10 +137,9 @@ def shows_password(error, log=""):
     return any(secret in text for secret in SECRETS)
 
 
-@pytest.mark.group("slow", main=["True-requests"])
+@pytest.mark.group("slow", main=["requests"])
 @each_library
-@pytest.mark.parametrize("pace", [True, False])
-def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeypatch, pace):
+def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeypatch):
     """The first proxy is broken, the next exit gets captchas, and some pages fail through every exit.
 
     So the order reaches the site twice: through the banned exit, and through a good one. The bad pages must cost no
@@ -149,7 +148,7 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
     monkeypatch.setenv("NO_PROXY", f"*,{shop.host}")
     shop.break_first(502)
     shop.ban_first(1, CAPTCHA)
-    with client(library, "six", pace=pace) as fetch:
+    with client(library, "six") as fetch:
         assert fetch(f"{shop.https}/form?item=a%20b c#top", b"order") == 200
         assert [visit.body for visit in shop.visits] == [b"order"] * 2
         # The POST may have been a login, so the first page takes its exit. The other three test the suspected exits.
@@ -162,12 +161,8 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
     # The banned exit may get its turn again after a pause. A POST that it refuses is not carried out, and is retried.
     banned = shop.addresses()[0]
     assert sum(visit.body == b"payment" and visit.address != banned for visit in shop.visits) == 1
-    if pace:
-        assert cooldowns(shop) <= {banned, *shop.broken}
-        wait_for_refusal(shop)
-    else:
-        assert cooldowns(shop) <= {banned}
-        wait_for("the cooldown", lambda: cooldowns(shop))
+    assert cooldowns(shop) <= {banned, *shop.broken}
+    wait_for_refusal(shop)
     assert DIRECT not in shop.addresses()
     assert not any("authorization" in name for visit in shop.visits for name in visit.headers)
 
@@ -255,10 +250,10 @@ def test_a_rate_limit_pauses_the_exit_and_bytes_are_counted(library, shop):
     assert 100_200 < counted["bytes"] < 101_500
 
 
-def test_without_a_pace_a_rate_limit_starts_a_cooldown(shop):
-    shop.ban_first(1, TOO_MANY)
-    with LeaseSession("six", pace=False) as session:
-        assert session.get(shop.http).ok
+def test_a_rate_limit_with_a_long_wait_starts_a_cooldown(shop):
+    shop.ban_first(1, (429, {"Retry-After": "3600"}, "Slow down"))
+    with LeaseSession("six") as session:
+        assert session.get(f"{shop.http}/page").ok
     assert cooldowns(shop) == set(shop.addresses()[:1])
 
 
@@ -328,22 +323,6 @@ def test_the_only_exit_gets_no_cooldown_and_a_refusal_is_returned_after_the_wait
 
 
 @pytest.mark.group("slow")
-def test_without_pacing_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(shop):
-    """The forbidden pages cost no cooldown, because the exit still gets other pages.
-
-    After the ban it gets none, so its cooldown begins, and the pool has no exit left for the page.
-    """
-    with LeaseSession("one", wait=0, pace=False) as session:
-        paths = ["/forbidden/1", "/", "/forbidden/2"]
-        assert [session.get(shop.http + path).status_code for path in paths] == [403, 200, 403]
-        assert cooldowns(shop) == set()
-        shop.ban_first()
-        with pytest.raises(NoProxyAvailable, match="InCooldown"):
-            session.get(f"{shop.http}/next")
-    assert cooldowns(shop) == {EXITS[0]}
-
-
-@pytest.mark.group("slow")
 def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
     """Five exits are reported as banned, and the proxy of the sixth fails. The pages must wait instead of failing."""
     shop.proxy_error = {EXITS[0]: 502}.get
@@ -373,15 +352,14 @@ def test_an_account_keeps_its_exit_while_it_pauses_and_leaves_it_when_the_pauses
         assert response.text != greeting
 
 
-@pytest.mark.parametrize("pace", [True, False])
-def test_an_account_leaves_its_exit_for_a_ban_but_not_for_a_page(shop, pace):
+def test_an_account_leaves_its_exit_for_a_ban_but_not_for_a_page(shop):
     """The account moves from the banned first exit to the one in `greeting`, and stays there after /forbidden."""
     shop.ban_first()
-    with LeaseSession("six", session=shop.host, pace=pace) as session:
+    with LeaseSession("six", session=shop.host) as session:
         greeting = session.get(shop.http).text
         assert session.get(f"{shop.http}/forbidden").status_code == 403
         assert session.get(shop.http).text == greeting
-    assert cooldowns(shop) == (set() if pace else set(shop.addresses()[:1]))
+    assert cooldowns(shop) == set()
 
 
 def test_a_broken_proxy_is_left_even_without_retries(shop):

@@ -37,8 +37,10 @@ from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
 TABLE = {block["name"]: block for block in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
-#: Removes the settings for bans that `crawl` adds, so that the spider relies on the table alone.
-UNCHANGED = {"CRAWL_LEASES_RULE": None, "CRAWL_LEASES_RAISE_PAGE_REFUSED": None}
+#: Removes the rule that `crawl` adds, so that the spider relies on the table alone.
+UNCHANGED = {"CRAWL_LEASES_RULE": None}
+#: The settings of a spider that wants to get block pages, with a mark.
+WITH_MARKS = UNCHANGED | {"CRAWL_LEASES_RAISE_REFUSED": False}
 
 
 class Fetched(NamedTuple):
@@ -77,8 +79,6 @@ def serve_robots_txt(shop, response):
 
 def new_session(library, pool, **options):
     """Returns the library's session with our adapter, which has no rule."""
-    # Only the adapters for curl_cffi raise an exception for a block page by default.
-    curl_options = {"raise_refused": False} | options
     match library:
         case "requests":
             return LeaseSession(pool, **options)
@@ -91,9 +91,9 @@ def new_session(library, pool, **options):
         case "crawlee":
             return LeaseHttpClient(pool, impit={"verify": False}, **options)
         case "curl_cffi":
-            return CurlSession(pool, verify=False, **curl_options)
+            return CurlSession(pool, verify=False, **options)
         case "async curl_cffi":
-            return AsyncLeaseSession(pool, verify=False, **curl_options)
+            return AsyncLeaseSession(pool, verify=False, **options)
 
 
 async def send(library, session, method, url, headers, stream):
@@ -202,7 +202,7 @@ def test_an_unchanged_spider_gets_all_pages_and_caches_no_block(name, packed, sh
 def test_scrapy_marks_or_replaces_a_block_page_that_an_earlier_crawl_has_cached(shop, tmp_path):
     """The first crawl has the table turned off, and so caches the block page.
 
-    A crawl that may only read the cache gets it with a mark. One that may use the network fetches the real page.
+    A crawl that may only read the cache gets an error with a mark. One that may use the network fetches the real page.
     """
     shop.page = block_page("imperva", packed=True)
     [url] = pages(shop.https, 1)
@@ -211,21 +211,20 @@ def test_scrapy_marks_or_replaces_a_block_page_that_an_earlier_crawl_has_cached(
     shop.page = None
     offline = crawl(tmp_path, [url], **settings, HTTPCACHE_IGNORE_MISSING=True)
     assert offline.results[url]["meta"]["lease_block"] == "imperva"
+    assert offline.parsed == set()
     assert "Hello" in crawl(tmp_path, [url], **settings).results[url]["text"]
 
 
 @pytest.mark.group("more-crawls")
-@pytest.mark.parametrize(("name", "raises"), [("anubis", None), ("vercel", True), ("google", None)])
+@pytest.mark.parametrize(("name", "raises"), [("anubis", False), ("vercel", True), ("google", True)])
 def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, raises, shop, tmp_path):
     block_first(shop, name, len(EXITS))
     serve_robots_txt(shop, (200, {}, "User-agent: *"))
     settings = UNCHANGED | {"CRAWL_LEASES_RAISE_REFUSED": raises, "ROBOTSTXT_OBEY": True}
-    # This setting must have no effect here, because it concerns only the bans that the spider's own rule finds.
-    settings["CRAWL_LEASES_RAISE_PAGE_REFUSED"] = True
     run = crawl(tmp_path, pages(shop.https, 200), **settings)
     assert {result["meta"]["lease_block"] for result in run.results.values()} == {name}
     assert len((tmp_path / "results.jsonl").read_text().splitlines()) == 200
-    assert all(("_IgnoredPage" in result.get("error", "")) == bool(raises) for result in run.results.values())
+    assert all(("_IgnoredPage" in result.get("error", "")) == raises for result in run.results.values())
     first, *others = [line for line in run.log.splitlines() if "[crawl_leases] WARNING" in line]
     assert f"({name}) through every exit" in first, first
     assert "200 pages failed" in others[-1], first
@@ -237,23 +236,22 @@ def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, r
 
 @pytest.mark.group("more-crawls")
 @each_library
-def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(library, shop):
-    """Every exit gets the block page, which by default reaches the program with a mark.
+def test_the_last_response_raises_unless_the_program_wants_it_with_a_mark(library, shop):
+    """Every exit gets the block page, which raises an exception by default.
 
-    With `raise_refused` it raises. Each option in the loop keeps the table from being applied, so nothing is marked or
-    raised.
+    Each option in the loop keeps the table from being applied, so nothing is marked or raised.
     """
     shop.page = block_page("amazon")
     _, _, body = shop.page
-    with client(library, retries=1) as fetch:
+    with client(library, retries=1, raise_refused=False) as fetch:
         assert fetch(shop.https) == Fetched(mark="amazon", body=body)
-    with client(library, retries=1, raise_refused=True) as fetch, pytest.raises(PageRefused, match="amazon") as raised:
+    with client(library, retries=1) as fetch, pytest.raises(PageRefused, match="amazon") as raised:
         fetch(shop.https)
     assert raised.value.block == "amazon"
     assert raised.value.status == 200
     assert len(shop.visits) == 4, "each of the two clients has made one retry"
-    for options in ({"known_blocks": False}, {"pace": False}, {"rule": lambda _: "OK"}):
-        with client(library, raise_refused=True, **options) as fetch:
+    for options in ({"known_blocks": False}, {"rule": lambda _: "OK"}):
+        with client(library, **options) as fetch:
             assert fetch(shop.https) == Fetched(mark=None, body=body)
     assert cooldowns(shop) == set()
 
@@ -266,7 +264,7 @@ def test_a_stream_stays_unread(library, shop):
     _, _, short_body = shop.page
     long_body = short_body + b" " * 1_000_000
     mark_of_short_stream = "amazon" if library == "aiohttp" else None
-    with client(library, retries=0) as fetch:
+    with client(library, retries=0, raise_refused=False) as fetch:
         assert fetch(shop.https, stream=True) == Fetched(mark_of_short_stream, short_body)
         shop.page = 200, {"Transfer-Encoding": "chunked"}, long_body
         assert fetch(shop.https, stream=True) == Fetched(mark=None, body=long_body)
@@ -295,7 +293,7 @@ def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, sho
     The summary counts the two real pages, and does not count the challenges as failed pages.
     """
     require_pass(shop, name)
-    with client(library, session=f"account-{shop.host}") as fetch:
+    with client(library, session=f"account-{shop.host}", raise_refused=False) as fetch:
         assert [fetch(url).mark for url in pages(shop.https, 4)] == [name] * 4
         assert is_good(fetch(f"{shop.https}/answer", "POST"))
         assert is_good(fetch(shop.https))
@@ -328,7 +326,7 @@ def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_ther
     """
     passes = require_pass(shop, "aws-waf")
     cookie = {"Cookie": "pass=1"}
-    with client("requests", retries=2) as fetch:
+    with client("requests", retries=2, raise_refused=False) as fetch:
         assert fetch(shop.https).mark == "aws-waf"
         assert len(shop.addresses()) == len(shop.visits) == 3
         for _ in range(2):
@@ -344,7 +342,7 @@ def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_ther
 def test_a_crawl_that_does_not_answer_a_challenge_leaves_its_exit(shop):
     """The POST is not repeated, so the program gets its challenge. Later pages are retried elsewhere."""
     block_first(shop, "aws-waf", 1)
-    with client("requests") as fetch:
+    with client("requests", raise_refused=False) as fetch:
         assert fetch(shop.https, "POST").mark == "aws-waf"
         assert all(is_good(fetch(url)) for url in pages(shop.https, 5))
 
@@ -369,7 +367,7 @@ def test_a_visitors_cookie_does_not_keep_a_crawl_on_an_exit_whose_challenges_it_
 def test_a_crawl_that_has_logged_in_keeps_its_challenged_exit(shop):
     """After a POST, the cookie counts as a login, so the crawl stays however many challenges it ignores."""
     cookie = {"Cookie": "user=1"}
-    with client("requests") as fetch:
+    with client("requests", raise_refused=False) as fetch:
         assert is_good(fetch(shop.https, "POST"))
         assert is_good(fetch(shop.https, headers=cookie))
         block_first(shop, "aws-waf", 1)
@@ -409,7 +407,7 @@ def test_robots_txt_does_not_keep_a_spider_on_a_blocked_exit(robots, shop, tmp_p
 @pytest.mark.group("more-crawls")
 def test_an_account_in_scrapy_gets_a_challenge_behind_a_redirect_at_once(shop, tmp_path):
     shop.policy = lambda visit: (302, {"Location": "/new"}, "") if visit.path == "/old" else block_page("anubis")
-    run = crawl(tmp_path, [(f"{shop.https}/old", {"lease_account": f"account-{shop.host}"})], **UNCHANGED)
+    run = crawl(tmp_path, [(f"{shop.https}/old", {"lease_account": f"account-{shop.host}"})], **WITH_MARKS)
     assert run.parsed == {f"{shop.https}/new"}
     assert run.results[f"{shop.https}/new"]["meta"]["lease_block"] == "anubis"
     assert [visit.path for visit in shop.visits] == ["/old", "/new"]
@@ -425,10 +423,10 @@ def test_a_post_is_repeated_only_after_403_or_429(name, sent, in_scrapy, shop, t
     """
     block_first(shop, name, 1)
     if in_scrapy:
-        [result] = crawl(tmp_path, [(shop.https, {"method": "POST"})], **UNCHANGED).results.values()
+        [result] = crawl(tmp_path, [(shop.https, {"method": "POST"})], **WITH_MARKS).results.values()
         mark = result["meta"].get("lease_block")
     else:
-        with client("requests") as fetch:
+        with client("requests", raise_refused=False) as fetch:
             mark = fetch(shop.https, "POST").mark
     assert mark == (name if sent == 1 else None)
     assert len(shop.visits) == sent
@@ -445,7 +443,11 @@ def test_only_probes_go_to_a_fallback_pool_unless_it_gets_the_page(web, shop, se
         return block_page("cloudflare-challenge") if is_blocked else None
 
     shop.policy = policy
-    with two_pools(web) as pool, LeaseSession(pool.cheap) as session, ThreadPoolExecutor(4) as threads:
+    with (
+        two_pools(web) as pool,
+        LeaseSession(pool.cheap, raise_refused=False) as session,
+        ThreadPoolExecutor(4) as threads,
+    ):
         if section != "/":
             assert session.get(f"{shop.http}/home").ok
         marks = [response.lease_block for response in threads.map(session.get, pages(shop.http, 40))]

@@ -150,11 +150,10 @@ def test_scrapy_counts_the_bytes_on_the_wire(web, tmp_path):
     assert_true_counts(sites)
 
 
-@pytest.mark.parametrize("pace", [True, False])
-def test_each_request_counts_once_whatever_its_verdict(shop, pace):
+def test_each_request_counts_once_whatever_its_verdict(shop):
     shop.break_first(502)
     shop.ban_first(1, TOO_MANY)
-    with LeaseSession("six", pace=pace) as session:
+    with LeaseSession("six") as session:
         for url in [*pages(shop.https, 3), f"{shop.https}/forbidden", *pages(shop.https, 3)]:
             session.get(url, verify=False)
     refusals = sum(visit.was_refused for visit in shop.visits)

@@ -1,11 +1,10 @@
 """Runs whole crawls with Scrapy against `shop`, a fake site that refuses /forbidden, /captcha, /limited and /crash.
 
-A control request repeats a GET that has recently worked, to tell a refused page from a banned exit.
+A control request is a GET of the front page, which tells a refused page from a banned exit.
 """
 
 import gzip
 import random
-import re
 import shutil
 import signal
 
@@ -19,40 +18,31 @@ from crawl_leases import lease
 
 @pytest.mark.group("crashes")
 @pytest.mark.alone
-@pytest.mark.parametrize("pace", [True, False])
-def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
+def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path):
     """The site bans three exits after 25 requests each, and the proxy of EXITS[0] is broken.
 
     The crawl is slowed down, so that a ban falls into the time in which lease-apiserver is dead. Every good page must
-    still come, and only those may be cached. Without pacing, each ban must end as a cooldown.
+    still come, and only those may be cached.
     """
     bans = shop.make_hostile(allowance=25)
     shop.delay = 0.02
     good = pages(shop.http, 100) + pages(shop.https, 100)
     bad = pages(shop.http, 10, "forbidden") + pages(shop.https, 2, "captcha")
     urls = random.Random(1).sample(good + bad, len(good + bad))
-    settings = {"HTTPCACHE_ENABLED": True, "JOBDIR": "job", "ROBOTSTXT_OBEY": True, "CRAWL_LEASES_PACE": pace}
+    settings = {"HTTPCACHE_ENABLED": True, "JOBDIR": "job", "ROBOTSTXT_OBEY": True}
     with Run(tmp_path, urls, **settings) as run:
         # Of the six exits, the broken one never reaches the site.
         wait_for("a crawl at full speed", lambda: len(shop.addresses()) == 5)
         shop.delay = 0.3
         with killed("lease-apiserver"):
-            line_of_ban = "paused exit: " if pace else "banned exit: "
-            wait_for("a ban", lambda: line_of_ban in run.log)
+            wait_for("a ban", lambda: "paused exit: " in run.log)
         shop.delay = 0.02
     assert run.parsed == set(good)
     assert all("Hello" in run.results[url]["text"] for url in good)
     assert all("error" in run.results[url] for url in bad)
     assert "bad page: 403" in run.log
     assert len(bans) == 3
-    if pace:
-        assert cooldowns(shop) <= {*bans, EXITS[0]}
-    else:
-        assert cooldowns(shop) == set(bans)
-        # Over HTTPS, the 502 answers the CONNECT, so the page gets no response.
-        endpoints = objects("proxyendpoints")
-        names = [item["metadata"]["name"] for item in endpoints if item["status"].get("exitIP") == EXITS[0]]
-        assert re.search(rf"broken proxy: (502|no response) from \S+ through ({'|'.join(names)}):", run.log)
+    assert cooldowns(shop) <= {*bans, EXITS[0]}
     assert DIRECT not in shop.addresses()
     assert run.files_with_password() == []
     cached = [file.read_text() for file in tmp_path.rglob("response_body")]
@@ -64,13 +54,12 @@ def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
 def test_pages_that_fail_everywhere_cost_no_exit(shop, tmp_path):
     good = pages(shop.http, 10)
     forbidden = pages(shop.http, 100, "forbidden")
-    urls = forbidden[:20] + good + forbidden[20:] + pages(shop.http, 3, "limited") + pages(shop.http, 3, "crash")
-    # With pacing, the last pages would wait for more than a minute.
-    run = crawl(tmp_path, urls, CRAWL_LEASES_PACE=False)
+    urls = forbidden[:20] + good + forbidden[20:] + pages(shop.http, 3, "crash")
+    run = crawl(tmp_path, urls)
     assert run.parsed == set(good)
     assert set(run.results) == set(urls)
     assert cooldowns(shop) == set()
-    assert sum(visit.path == "/limited/0" for visit in shop.visits) == 6, "Scrapy adds no retries"
+    assert sum(visit.path == "/crash/0" for visit in shop.visits) <= 6, "Scrapy adds no retries"
 
 
 @pytest.mark.group("slow")

@@ -26,17 +26,14 @@ def end_lease(other_site):
     wait_for("a 407", lambda: requests.get(other_site.http, proxies=proxies, timeout=60).status_code == 407)
 
 
-@pytest.mark.parametrize(
-    ("library", "scheme", "pace"),
-    [*((library, "https", True) for library in LIBRARIES), ("requests", "http", True), ("requests", "https", False)],
-)
-def test_a_session_returns_to_its_exit_and_blames_no_proxy(library, scheme, pace, web, shop, caplog, monkeypatch):
+@pytest.mark.parametrize(("library", "scheme"), [*((library, "https") for library in LIBRARIES), ("requests", "http")])
+def test_a_session_returns_to_its_exit_and_blames_no_proxy(library, scheme, web, shop, caplog, monkeypatch):
     caplog.set_level(logging.DEBUG, "crawl_leases")
     # Otherwise the answer to a report could tell the client of the end before the proxy does.
     monkeypatch.setattr(Holding, "check_lease", lambda *_: None)
     shop.page = (200, {"Connection": "close"}, "page")
     url = getattr(shop, scheme)
-    with client(library, "six", session="alice", pace=pace) as fetch:
+    with client(library, "six", session="alice") as fetch:
         assert fetch(url) == 200
         end_lease(web.site())
         assert fetch(url, b"order") == 200

@@ -118,13 +118,11 @@ def wait_for_move(session, site):
 
 
 @pytest.mark.group("more-crawls")
-@pytest.mark.parametrize(
-    ("kind", "pace"), [({"gateway": True}, True), ({}, False), ({"exits": 1}, True)], ids=["gateway", "unpaced", "one"]
-)
-def test_a_second_crawler_goes_straight_to_the_fallback_pool(web, shop, kind, pace):
+@pytest.mark.parametrize("kind", [{"gateway": True}, {"exits": 1}], ids=["gateway", "one"])
+def test_a_second_crawler_goes_straight_to_the_fallback_pool(web, shop, kind):
     close(shop)
     with two_pools(web, **kind) as pool:
-        with LeaseSession(pool.cheap, pace=pace) as session:
+        with LeaseSession(pool.cheap) as session:
             wait_for_move(session, shop)
         shop.visits.clear()
         with LeaseSession(pool.cheap) as second:

@@ -97,7 +97,7 @@ def running_crawls() -> Iterator[list[Crawler]]:
             if crawl.library == "scrapy":
                 middleware = {"crawl_leases.scrapy.LeaseMiddleware": 740}
                 options = {"DOWNLOADER_MIDDLEWARES": middleware, "CRAWL_LEASES_POOL": crawl.pool}
-                options |= {"CRAWL_LEASES_RAISE_REFUSED": True, "LOG_LEVEL": "DEBUG"}
+                options |= {"LOG_LEVEL": "DEBUG"}
             elif crawl.library == "fetch":
                 options["forwarder"] = stack.enter_context(connect(crawl.pool))
             vendors[crawl.pool].is_used_up = crawl is USED_UP

@@ -33,15 +33,15 @@ def test_crawlers_that_start_in_an_outage_say_so_and_wait_until_ctrl_c(shop, tmp
 
 if OUTAGE_SECONDS:
 
-    @pytest.mark.parametrize(("server", "pace"), [("lease-apiserver", True), ("kube-apiserver", False)])
-    def test_a_long_outage_loses_no_page_and_no_ban(server, pace, web, shop, tmp_path):
-        """The leases have their default TTL, so they expire meanwhile. With pacing, only the server finds bans."""
+    @pytest.mark.parametrize("server", ["lease-apiserver", "kube-apiserver"])
+    def test_a_long_outage_loses_no_page(server, web, shop, tmp_path):
+        """The leases have their default TTL, so they expire meanwhile. Only the server starts cooldowns."""
         shop.delay = 1
         # These pages belong to another site, so they need new leases, which nobody can get during the outage.
         later = pages(web.site().https, 20)
         urls = pages(shop.http, 100)
         queue = "scrapy.pqueues.ScrapyPriorityQueue"
-        with Run(tmp_path, urls + later, JOBDIR="job", SCHEDULER_PRIORITY_QUEUE=queue, CRAWL_LEASES_PACE=pace) as run:
+        with Run(tmp_path, urls + later, JOBDIR="job", SCHEDULER_PRIORITY_QUEUE=queue) as run:
             wait_for("all exits", lambda: len(shop.addresses()) == 6)
             with killed(server):
                 shop.ban_first(2)
@@ -49,7 +49,7 @@ if OUTAGE_SECONDS:
                 assert "the lease API is not available" in run.log
                 assert run.parsed.isdisjoint(later)
         assert run.parsed == set(urls + later)
-        assert cooldowns(shop) == (set() if pace else set(shop.addresses()[:2]))
+        assert cooldowns(shop) == set()
         assert DIRECT not in shop.addresses()
 
     @pytest.mark.needs("squid", "npm")

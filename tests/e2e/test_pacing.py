@@ -70,8 +70,7 @@ def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_it
 
     with limiter.guarding(shop) as url:
         urls = pages(url, 80)
-        defaults = {"CRAWL_LEASES_RULE": None, "CRAWL_LEASES_RAISE_PAGE_REFUSED": False}
-        run = crawl(tmp_path, urls, CRAWL_LEASES_POOL=two_exits, JOBDIR="job", **defaults)
+        run = crawl(tmp_path, urls, CRAWL_LEASES_POOL=two_exits, JOBDIR="job", CRAWL_LEASES_RULE=None)
         assert run.parsed == set(urls)
         assert cooldowns(shop) == set()
         # Pauses without a learned rate would get about 25 refusals after 429. Without pauses, there are more than 200.

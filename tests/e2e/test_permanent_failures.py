@@ -1,6 +1,6 @@
 """Tests failures that waiting cannot mend, such as a bad certificate. The program must get them after a few requests.
 
-A control request repeats a GET that has recently worked. If it works again, the failure belongs to the page.
+A control request is a GET of the front page. If that works, the failure belongs to the page.
 """
 
 import asyncio
@@ -82,9 +82,7 @@ def test_a_402_belongs_to_its_page_in_node(shop, options, capfd):
 
 
 @pytest.mark.group("more-crawls")
-def test_a_used_link_is_no_evidence_against_an_exit(shop):
-    """Each link works only once, so the control request that repeats /link1 is refused although its exit is fine."""
-
+def test_a_link_that_works_only_once_is_not_used_to_test_an_exit(shop):
     def policy(visit):
         is_used_link = "link" in visit.path and len(requests_for(shop, visit.path)) > 1
         return FORBIDDEN if is_used_link else None
@@ -93,6 +91,7 @@ def test_a_used_link_is_no_evidence_against_an_exit(shop):
     with LeaseSession("six") as session:
         assert [session.get(shop.http + path).status_code for path in ("/link1", "/crash", "/link2")] == [200, 500, 200]
     assert len(requests_for(shop, "/crash")) == 6, "the first attempt and five retries"
+    assert len(requests_for(shop, "/link1")) == 1
 
 
 @pytest.mark.group("more-crawls")

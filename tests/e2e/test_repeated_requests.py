@@ -1,7 +1,4 @@
-"""Tests that a request which a client repeats has the present cookies and a new signature, as a new one would.
-
-A client repeats a request to retry it, or as a control request, which tests an exit with a GET that has worked before.
-"""
+"""Tests that a request which a client retries has the present cookies and a new signature, as a new one would."""
 
 import asyncio
 import itertools
@@ -165,8 +162,11 @@ def accept_each_nonce_once(shop):
         return parse_qs(urlsplit(visit.path).query)["n"]
 
     def policy(visit):
+        if not visit.path.startswith("/page"):
+            return None  # A control request has no signature.
         has_old_nonce_too = len(nonces(visit)) > 1
-        if has_old_nonce_too or any(nonces(earlier) == nonces(visit) for earlier in shop.visits[:-1]):
+        earlier_nonces = [nonces(earlier) for earlier in shop.visits[:-1] if earlier.path.startswith("/page")]
+        if has_old_nonce_too or nonces(visit) in earlier_nonces:
             return 403, {}, "This signature was used"
         path = urlsplit(visit.path).path
         attempt = sum(urlsplit(other.path).path == path for other in shop.visits)
@@ -207,15 +207,6 @@ def test_auth_signs_each_attempt(library, sign, is_for_session, shop):
     assert sum(visit.was_refused for visit in shop.visits) == 4, "only the crashes"
 
 
-def test_a_control_request_is_signed_anew(shop):
-    """The 403 of /forbidden makes the client repeat /good as a control request, which needs a new nonce too."""
-    with LeaseSession("one", retries=1) as session:
-        statuses = [session.get(f"{shop.http}/{path}", auth=sign_header).status_code for path in ("good", "forbidden")]
-    assert statuses == [200, 403]
-    assert sum(visit.path == "/good" for visit in shop.visits) > 1
-    assert len({visit.headers["x-nonce"] for visit in shop.visits}) == len(shop.visits)
-
-
 def test_async_clients_sign_each_attempt(shop):
     async def sign(request, handler):
         return await handler(sign_header(request))
@@ -249,8 +240,7 @@ class Signs:
 def test_a_signature_that_cannot_be_renewed_counts_against_no_exit(shop):
     """The client cannot run an auth with a lock and its own flow again, so it replays the signature.
 
-    The retry of /page/1 after its 500 therefore gets 403. That says nothing about the exit, and /page/0 is not repeated
-    as a control request, because its signature is used up too.
+    The retry of /page/1 after its 500 therefore gets 403. That says nothing about the exit.
     """
 
     class Locked(httpx.Auth):

@@ -99,7 +99,7 @@ def test_a_control_request_leaves_the_body_file_of_its_page_alone(shop, tmp_path
     monkeypatch.setenv("TMPDIR", str(temporary))
     shop.policy = lambda visit: (200, {}, f"visit {len(shop.visits)}") if visit.path == "/good" else None
     urls = [(f"{shop.https}/good", {"body_file": "good"}), f"{shop.https}/forbidden"]
-    run = crawl(tmp_path, urls, CONCURRENT_REQUESTS=1, CRAWL_LEASES_PACE=False)
+    run = crawl(tmp_path, urls, CONCURRENT_REQUESTS=1)
     assert "crawl_leases/control_requests" in run.log
     assert (tmp_path / "good").read_text() == run.results[f"{shop.https}/good"]["text"]
     assert not list(temporary.iterdir())

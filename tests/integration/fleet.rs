@@ -35,7 +35,7 @@ import os, select, sys
 from crawl_leases.requests import LeaseSession
 
 pages = 0
-with LeaseSession("vms", raise_refused=True) as session:
+with LeaseSession("vms") as session:
     while not select.select([sys.stdin], [], [], 0.1)[0]:
         response = session.get(os.environ["TARGET"], verify=os.environ["TARGET_CA"])
         assert response.status_code == 200, response
