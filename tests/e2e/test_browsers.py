@@ -50,14 +50,15 @@ NODE_CONTEXT = """
     const tabs = {};
     for (const url of urls) {
         const site = new URL(url).hostname;
-        tabs[site] ??= await (await leaseContext(browser, { site, raiseRefused: true })).newPage();
+        tabs[site] ??= await (await leaseContext(browser, { site })).newPage();
         await check(tabs[site], await tabs[site].goto(url));
     }
     await browser.close();"""
 NODE_CRAWLER = f"""{CRAWLEE}
     import {{ PlaywrightCrawler }} from "@crawlee/playwright";
-    const crawler = leaseCrawler(PlaywrightCrawler, {{ raiseRefused: true }}, {{
-        launchContext: {{ launchOptions }}, maxConcurrency: 2, maxRequestRetries: 0, persistCookiesPerSession: false,
+    const crawler = leaseCrawler(PlaywrightCrawler, {{}}, {{
+        launchContext: {{ launchOptions, useIncognitoPages: true }},
+        maxConcurrency: 2, maxRequestRetries: 0, persistCookiesPerSession: false,
         requestHandler: ({{ page, response }}) => check(page, response),
     }});
     assert.equal((await crawler.run(urls)).requestsFinished, urls.length);"""

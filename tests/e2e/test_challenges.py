@@ -143,7 +143,7 @@ def test_an_account_in_scrapy_gets_a_challenge_for_everybody(shop, tmp_path):
 def test_a_session_answers_a_challenge_for_everybody_in_node(pool, section, shop):
     challenge_everybody(shop, section)
     text = """
-        const fetch = leaseFetch({ tls, session });
+        const fetch = leaseFetch({ tls, session, raiseRefused: false });
         for (const [path, status] of [["/home", 200], ["/page", 403], ["/answer", 200], ["/page", 200]]) {
             assert.equal((await fetch(site + path, { headers })).status, status);
         }"""

@@ -7,6 +7,7 @@ turn, which names the exit to use. A control request asks for the front page, to
 import gzip
 import json
 import os
+import re
 import subprocess
 import tomllib
 from contextlib import ExitStack, contextmanager
@@ -19,7 +20,6 @@ from crawling.proxy_sites import apply_site, site_status
 from crawling.run import Run, pages
 from crawling.system import cooldowns, kubectl, pools, reserve_port, wait_for
 from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN, Site, self_signed
-from login_sites import require_login, set_cookie
 from test_docs import code_blocks
 from test_forwarder import installed_chromium, run_forwarder
 
@@ -85,6 +85,14 @@ def documented(web, shop, tmp_path):
     yield from run_forwarder(START, web, shop, tmp_path)
 
 
+def with_installed_browser(text):
+    """Makes a code block of the manual launch this machine's Chromium, with the block's own flags."""
+    options = json.dumps(launch_options())
+    with_own_flags = f"launch({{ ...{options}, args: [...{options}.args, ...args] }})"
+    text = re.sub(r"launch\(\{.*args \}\)", with_own_flags, text)
+    return text.replace("requestHandler:", f"launchContext: {{ launchOptions: {options} }}, requestHandler:")
+
+
 def block_case(heading, text):
     """Returns the test case for a code block of the manual. A block that uses `page` needs a browser."""
     name = heading.replace(" ", "-")
@@ -98,9 +106,7 @@ def block_case(heading, text):
 @pytest.mark.parametrize("text", [block_case(heading, text) for heading, _, text in BLOCKS])
 def test_a_code_block_works(documented, shop, text):
     if "page." in text:
-        options = json.dumps(launch_options())
-        text = text.replace('{ channel: "chrome" }', "").replace("launch()", f"launch({options})")
-        text = text.replace("requestHandler:", f"launchContext: {{ launchOptions: {options} }}, requestHandler:")
+        text = with_installed_browser(text)
     file = write_program(text.replace('"eu"', '"six"'))
     output = documented.run("node", file, HTTPS_PROXY=f"http://{documented.address}", **QUIET)
     (exit,) = shop.addresses()
@@ -451,7 +457,10 @@ def test_crawlee_downloads_a_list_on_an_internal_host_itself(forwarder, shop):
 
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
-def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_its_handler(web, forwarder, shop):
+@pytest.mark.parametrize("incognito", [False, True], ids=["shared", "incognito"])
+def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_its_handler(
+    web, forwarder, shop, incognito
+):
     """The page and the CDN both name the visitor's exit, so equal texts show that the handler has the page's exit.
 
     Only /forbidden fails, and Crawlee itself counts no retry.
@@ -463,7 +472,7 @@ def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_it
         import { PlaywrightCrawler } from "@crawlee/playwright";
         const failed = [];
         await leaseCrawler(PlaywrightCrawler, {}, {
-            launchContext: { launchOptions },
+            launchContext: { launchOptions, useIncognitoPages: incognito },
             maxConcurrency: 1,
             async requestHandler({ page, request }) {
                 const text = await page.evaluate(async (url) => (await fetch(url)).text(), cdn);
@@ -474,38 +483,8 @@ def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_it
         const errors = failed.flatMap((request) => request.errorMessages).join();
         assert.deepEqual(failed.map(({ url, retryCount }) => [url, retryCount]), [[urls[2], 0]], errors);"""
     urls = [f"{shop.https}/1#top", f"{shop.http}/2", f"{shop.https}/forbidden"]
-    run(forwarder, CRAWLEE + text, urls=urls, cdn=cdn.https, launchOptions=launch_options())
+    run(forwarder, CRAWLEE + text, urls=urls, cdn=cdn.https, incognito=incognito, launchOptions=launch_options())
     assert cooldowns(shop) <= {shop.addresses()[0]}
-
-
-@pytest.mark.group("browsers")
-@pytest.mark.needs("chromium")
-def test_the_pages_of_an_account_share_their_cookies_in_a_browser_of_crawlee(either_login, shop):
-    """Ann gets her cookie with a page, and Bob gets his with a click in the handler. He must not start with hers."""
-    require_login(shop)
-    forms = shop.policy
-    shop.policy = lambda visit: (200, set_cookie(visit), "Welcome") if visit.path == "/link" else forms(visit)
-    text = """
-        import { PlaywrightCrawler } from "@crawlee/playwright";
-        async function crawl(session, first) {
-            const texts = [];
-            await leaseCrawler(PlaywrightCrawler, { session }, {
-                launchContext: { launchOptions },
-                maxConcurrency: 1,
-                async requestHandler({ page, request, addRequests }) {
-                    texts.push((await page.innerText("body")).split(",")[0]);
-                    if (request.url !== site + first) return;
-                    if (texts[0] === "Log in") await Promise.all([page.click("button"), page.waitForURL("**/mail")]);
-                    await addRequests([`${site}/mail/${session}`]);
-                },
-            }).run([site + first]);
-            return texts;
-        }
-        assert.deepEqual(await crawl("ann", "/link"), ["Welcome", "Hello"]);
-        assert.deepEqual(await crawl("bob", "/mail/form"), ["Log in", "Hello"]);"""
-    with connect(either_login) as forwarder:
-        run(forwarder, CRAWLEE + text, site=shop.http, launchOptions=launch_options())
-    assert "cookie" not in requests_for(shop, "/mail/form")[0].headers
 
 
 @pytest.mark.group("browsers")

@@ -107,9 +107,8 @@ def test_a_page_leaves_a_blocked_exit_under_a_ceiling(shop):
 def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(shop, library):
     shop.policy = lambda _: block_page("kasada")
     program = """
-        assert.deepEqual(await load(urls), urls.map(() => ({ mark: "kasada" })));
-        const refused = await load([urls[0]], { raiseRefused: true });
-        assert.deepEqual(refused, [{ reason: "PageRefused", block: "kasada" }]);
+        assert.deepEqual(await load(urls), urls.map(() => ({ reason: "PageRefused", block: "kasada" })));
+        assert.deepEqual(await load([urls[0]], { raiseRefused: false }), [{ mark: "kasada" }]);
         assert.match(await onlyWarning(), /^.*kasada.*every exit.*Only a browser.*$/);"""
     with connect("six") as forwarder:
         run_with(library, forwarder, program, urls=pages(shop.https, 200))
@@ -123,7 +122,7 @@ def test_the_warning_says_whether_only_some_pages_are_blocked(shop, capfd, serve
     program = """
         const fetch = leaseFetch({ tls });
         await fetch(good);
-        await Promise.all(urls.map((url) => fetch(url)));"""
+        await Promise.all(urls.map((url) => assert.rejects(fetch(url), { block: "imperva" })));"""
     with connect("six") as forwarder:
         run(forwarder, FETCH + program, good=shop.https + served, urls=pages(shop.https, 2))
     warnings = [line for line in capfd.readouterr().err.splitlines() if " answers with " in line]
@@ -151,8 +150,9 @@ def test_if_every_exit_is_blocked_a_client_of_plain_http_gets_marked_pages(shop,
 def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, library, capfd):
     shop.policy = lambda visit: block_page("aws-waf") if "page" in visit.path else None
     program = """
-        assert.deepEqual(await load(urls, { session: "a" }), urls.map(() => ({ mark: "aws-waf" })));
-        const [frontPage] = await load([site], { session: "a" });
+        const options = { session: "a", raiseRefused: false };
+        assert.deepEqual(await load(urls, options), urls.map(() => ({ mark: "aws-waf" })));
+        const [frontPage] = await load([site], options);
         assert.match(frontPage.text, /^Hello/);
         assert.match(await onlyWarning(), /^.*your program gets this page.*$/);"""
     with connect("six") as forwarder:
@@ -163,6 +163,15 @@ def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, library, ca
     assert "pages failed" not in capfd.readouterr().err
 
 
+@each_library
+def test_a_session_gets_no_block_page_as_data(shop, library):
+    shop.page = block_page("aws-waf")
+    program = """
+        assert.deepEqual(await load([site], { session: "a" }), [{ reason: "PageRefused", block: "aws-waf" }]);"""
+    with connect("six") as forwarder:
+        run_with(library, forwarder, program, site=shop.https)
+
+
 def test_a_function_for_the_log_gets_the_warnings_too(shop):
     shop.page = block_page("aws-waf")
     program = """
@@ -170,7 +179,7 @@ def test_a_function_for_the_log_gets_the_warnings_too(shop):
         (await import("crawl-leases")).setLog((line) => lines.push(line));
         await load([site], { session: "a" });
         assert.deepEqual(await warningsSoFar(), []);
-        assert.match(lines[0], /your program gets this page/);"""
+        assert.match(lines[0], /so this page fails/);"""
     with connect("six") as forwarder:
         run_with("fetch", forwarder, program, site=shop.https)
 
@@ -192,7 +201,8 @@ def test_a_blocked_post_is_not_repeated_and_its_response_stays_readable(shop):
     sorry = {"/order": (status, headers, body), "/search": (302, {"Location": "/sorry/index?continue=a"}, "")}
     shop.policy = lambda visit: sorry.get(visit.path, (429, {}, "Unusual traffic"))
     program = """
-        const post = (path) => leaseFetch({ tls })(site + path, { method: "POST", body: "a", stream: true });
+        const fetch = leaseFetch({ tls, raiseRefused: false });
+        const post = (path) => fetch(site + path, { method: "POST", body: "a", stream: true });
 
         const order = await post("/order");
         assert.equal(order.headers.get("px-block"), "aws-waf");

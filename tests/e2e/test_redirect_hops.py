@@ -129,7 +129,7 @@ def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged(shop):
 def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged_in_node(shop):
     challenge_behind_links(shop)
     text = """
-        const fetch = leaseFetch({ tls, session });
+        const fetch = leaseFetch({ tls, session, raiseRefused: false });
         assert.deepEqual([(await fetch(site)).status, (await fetch(`${site}/link`)).status], [200, 403]);"""
     with connect("six") as forwarder:
         run(forwarder, FETCH + text, site=shop.https, session=f"cart-{shop.host}")

@@ -9,11 +9,12 @@ import { Recent } from "./recent.js";
 /** The most warnings that are remembered, each for one host and block. */
 const MAX_HOSTS = 4096;
 /**
- * The words for how far a block is known to reach, from the least to the most. With `page`, a block page was not
- * retried.
+ * The words for how far a block is known to reach, from the least to the most. With the first two, a block page was
+ * not retried.
  */
 const REACH = {
   page: ", and your program gets this page",
+  failedPage: ", so this page fails",
   somePages: " for some pages, through every exit that was tried",
   oneExit: " through {proxy}, the only exit that was tried",
   everyExit: " through every exit that was tried",

@@ -44,7 +44,7 @@ interface Paused {
 }
 
 /** A connection that speaks the DevTools protocol with one page. */
-interface DevTools {
+export interface DevTools {
   send(method: string, parameters: object): Promise<{ body: string; base64Encoded: boolean }>;
   on<Event>(name: string, listener: (event: Event) => unknown): unknown;
 }
@@ -93,7 +93,7 @@ export class BrowserCache {
   #bytes = 0;
 
   /** Answers a page's requests from the files of its present exit. It fails for browsers other than Chromium. */
-  async attach(browserPage: object, exit: () => string): Promise<void> {
+  async attach(browserPage: object, exit: () => string): Promise<DevTools> {
     const page = browserPage as ChromiumPage;
     const tools = await (page.createCDPSession?.() ?? page.context().newCDPSession(page));
     const tab: Tab = { tools, exit, staleFiles: new Map(), withCookie: new Set() };
@@ -107,6 +107,7 @@ export class BrowserCache {
     // `watchCookies` needs only the events of this domain. Without buffers, Chromium keeps no copies of bodies for it.
     await tools.send("Network.enable", { maxTotalBufferSize: 0, maxResourceBufferSize: 0 });
     await tools.send("Fetch.enable", { patterns: RESOURCE_TYPES.flatMap(stages) });
+    return tools;
   }
 
   /** Decides how a request goes on that is paused before it is sent, or before its response is read. */

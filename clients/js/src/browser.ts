@@ -5,13 +5,15 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isBadCertificate, isRefusal, type Reply } from "./attempt.js";
 import { needsBody } from "./blocks.js";
-import { BrowserCache } from "./browser-cache.js";
+import { BrowserCache, type DevTools } from "./browser-cache.js";
 import { sendFromNode } from "./browser-control.js";
 import { type BrowserPage, type BrowserResponse, Documents, POLL_MS } from "./browser-documents.js";
 import { clientHeadersOf } from "./control-request.js";
+import { anySignal } from "./deadline.js";
 import { check, type LeaseOptions } from "./options.js";
 import type { Sender } from "./page-state.js";
 import type { Place } from "./places.js";
+import type { Route } from "./relay.js";
 import { Turns } from "./turns.js";
 import { hostOf } from "./urls.js";
 
@@ -36,11 +38,11 @@ export function isNetworkError(error: unknown): boolean {
 }
 
 /** What the caller of `takeTurns` provides for one page. */
-interface Hooks extends Pick<Sender<Navigation, unknown>, "defer" | "isOfCrawler"> {
-  /** Runs before each attempt, with the proxy user name of its turn. */
-  prepare(user: string): unknown;
+interface Hooks extends Pick<Sender<Navigation, unknown>, "afterFailure" | "defer" | "isOfCrawler"> {
+  /** Runs before each attempt. `signal` aborts when the page closes or its deadline passes. */
+  prepare(route: Route, signal?: AbortSignal): unknown;
   cache: BrowserCache;
-  /** Whether a failed challenge is retried. It is set with the option `raiseRefused`, unless `session` is given. */
+  /** Whether a failed challenge is retried. It is not if the program names a `session` or turns `raiseRefused` off. */
   retriesChallenges?: boolean;
   /**
    * The page's share of the crawler's concurrency. Only the first navigation gives it up while it waits for a turn,
@@ -62,7 +64,7 @@ class Tab {
   readonly #closed = new AbortController();
   readonly #documents: Documents;
   /** Resolves when the cache is attached, or has turned out not to work in this browser. */
-  readonly #cacheReady: Promise<void>;
+  readonly #cacheReady: Promise<DevTools | undefined>;
   /** The place for the first navigation. Later ones have none. */
   #place?: Place;
   /** The exit of the present attempt, which selects the files of the cache. */
@@ -82,7 +84,7 @@ class Tab {
     this.#plainGoto = page.goto.bind(page);
     this.#documents = new Documents(events);
     // Only Chromium offers what the cache needs.
-    this.#cacheReady = hooks.cache.attach(page, () => this.#exit).catch(() => {});
+    this.#cacheReady = hooks.cache.attach(page, () => this.#exit).catch(() => undefined);
     events.once("close", () => this.#closed.abort(new Error("the page was closed")));
   }
 
@@ -92,7 +94,13 @@ class Tab {
     if (!/^https?:/i.test(url)) return this.#plainGoto(url, options);
     this.#attemptedUrl = undefined;
     const sender: Sender<Navigation, BrowserResponse | null> = {
-      send: (request, user, exit) => this.#send(request.url, user, exit, options),
+      send: async (request, user, exit, deadline) => {
+        const route = { user, exit, host: hostOf(request.url) };
+        await this.#clear();
+        await this.hooks.prepare(route, anySignal(this.#closed.signal, deadline));
+        return this.#send(request.url, exit, options);
+      },
+      afterFailure: this.hooks.afterFailure,
       sendControl: (control, _failed, user) => {
         const headers = clientHeadersOf(this.#documents.requestHeaders);
         return sendFromNode(this.turns.forwarder, { ...control, headers }, user, this.#hasRejectedCertificate);
@@ -109,11 +117,17 @@ class Tab {
     return reply.value && Object.assign(reply.value, { block: reply.block });
   }
 
-  /** Makes one attempt at a page, with the proxy user name and the exit of its turn. */
-  async #send(url: string, user: string, exit: string, options?: GotoOptions): Promise<BrowserReply> {
-    // The tab is cleared, or else a URL with a fragment would only scroll, and an old error page would look new.
+  /** Removes what an earlier attempt has left in the tab. */
+  async #clear(): Promise<void> {
+    const tools = await this.#cacheReady;
+    // Otherwise a URL with a fragment would only scroll, and an old error page would look new.
     if (this.#attemptedUrl || this.#showsErrorPage()) await this.#plainGoto("about:blank");
-    await Promise.all([this.hooks.prepare(user), this.#cacheReady]);
+    // Chromium may have cached the refusal.
+    if (this.#attemptedUrl) await tools?.send("Network.setCacheDisabled", { cacheDisabled: true });
+  }
+
+  /** Makes one attempt at a page. */
+  async #send(url: string, exit: string, options?: GotoOptions): Promise<BrowserReply> {
     this.#attemptedUrl = url;
     this.#exit = exit;
     this.#documents.forget();
@@ -220,7 +234,7 @@ export class BrowserSession {
   constructor(given: LeaseOptions = {}) {
     const { session = `browser-${randomUUID()}`, ...options } = given;
     this.#turns = new Turns({ session, ...options });
-    this.#retriesChallenges = !given.session && Boolean(options.raiseRefused);
+    this.#retriesChallenges = !given.session && this.#turns.raisesRefused;
     const { origin, user, password } = this.#turns.forwarder;
     this.proxy = { server: origin, username: user, password };
   }

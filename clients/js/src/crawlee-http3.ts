@@ -15,6 +15,7 @@ import { noteCookiesOfRefusal, withCookieHeader } from "./cookies.js";
 import { type Crawl, isDownload } from "./crawlee-http.js";
 import { ORIGIN, TAKEN } from "./crawlee-renewal.js";
 import { anySignal } from "./deadline.js";
+import type { Forwarder } from "./forwarder.js";
 import {
   type GotError,
   type GotRequest,
@@ -89,9 +90,9 @@ function likeFailed(control: ControlRequest, failed: GotRequest): GotRequest {
 }
 
 /** Wraps the client of Crawlee 3, which has the options and responses of got. */
-export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl) {
+export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl, forwarder: Forwarder) {
   const { timeoutMs, isBrowser, newPlace } = crawl;
-  const turns = new Turns<GotRequest>(options);
+  const turns = new Turns<GotRequest>(options, forwarder);
   const checkOf = (method: keyof Client3) =>
     proxyCheck(client, async (url, proxyUrl, signal) =>
       client[method]({ url, method: "GET", headers: {}, proxyUrl, signal }),
@@ -136,7 +137,7 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
     const gotOptions = {
       throwHttpErrors: false,
       ...request,
-      proxyUrl: turns.forwarder.proxyUrl(user),
+      proxyUrl: forwarder.proxyUrl(user),
       followRedirect: false,
       isStream,
       responseType: request.responseType === "buffer" ? "buffer" : "text",

@@ -6,6 +6,7 @@ import type { Reply } from "./attempt.js";
 import type { ControlRequest } from "./control-request.js";
 import { type Crawl, isDownload, type LeasedClient } from "./crawlee-http.js";
 import { anySignal } from "./deadline.js";
+import type { Forwarder } from "./forwarder.js";
 import type { LeaseOptions } from "./options.js";
 import { proxyCheck } from "./proxy-probe.js";
 import { toResponse } from "./response.js";
@@ -37,15 +38,16 @@ export function wrapClient4(
   client: Client4,
   options: LeaseOptions,
   { timeoutMs, newPlace }: Crawl,
+  forwarder: Forwarder,
 ): Client4 & LeasedClient {
-  const turns = new Turns<Request4>(options);
+  const turns = new Turns<Request4>(options, forwarder);
   const checkProxy = proxyCheck(client, async (url, proxyUrl, signal) =>
     client.sendRequest(new Request(url), { proxyUrl, signal }),
   );
 
   /** Sends one request through the exit of this user name, and reads its body unless it is a download. */
   async function sendOnce({ request, given }: Request4, user: string, signal?: AbortSignal): Promise<Reply<Response>> {
-    const proxyUrl = turns.forwarder.proxyUrl(user);
+    const proxyUrl = forwarder.proxyUrl(user);
     const timeoutMillis = given.timeoutMillis ?? timeoutMs;
     const value = await client.sendRequest(request.clone(), { ...given, proxyUrl, timeoutMillis, signal });
     const headers = Object.fromEntries(value.headers);

@@ -28,14 +28,13 @@ function has(crawler: object, names: string[], loss: string): boolean {
   return !missing;
 }
 
-/**
- * Replaces the crawler's HTTP client with a wrapper around it. The option `httpClient` could only replace the client
- * that Crawlee chooses, and not wrap it.
- */
-export function wrapHttpClient<Client, Wrapper>(crawler: object, wrap: (client: Client) => Wrapper): Wrapper {
-  const httpClient = wrap(required(crawler, "httpClient", "its requests would use no proxy"));
+/** Returns the client that Crawlee has chosen. The option `httpClient` could only replace that, and not wrap it. */
+export function httpClientOf<Client>(crawler: object): Client {
+  return required(crawler, "httpClient", "its requests would use no proxy");
+}
+
+export function replaceHttpClient(crawler: object, httpClient: object): void {
   Object.assign(crawler, { httpClient });
-  return httpClient;
 }
 
 /** Makes the crawler get robots.txt from `find`. */
@@ -52,15 +51,6 @@ export function setOuterTimeouts(crawler: object, milliseconds: number): void {
   const timeouts = { navigationTimeoutMillis: milliseconds, requestHandlerTimeoutMillis: milliseconds };
   if (has(crawler, Object.keys(timeouts), "the wait for a proxy counts towards Crawlee's timeouts"))
     Object.assign(crawler, timeouts);
-}
-
-/**
- * Adds defaults to the `sessionPoolOptions` of Crawlee 3. We cannot pass them as an option, because only the finished
- * crawler shows its version.
- */
-export function setSessionPoolDefaults(crawler: object, defaults: object): void {
-  if (has(crawler, ["sessionPoolOptions"], "the pages of a session do not share their cookies"))
-    Object.assign(crawler, { sessionPoolOptions: { ...defaults, ...Reflect.get(crawler, "sessionPoolOptions") } });
 }
 
 /** Returns the method of Crawlee 3 that runs the hooks, adds the cookies and calls the HTTP client. */

@@ -9,10 +9,8 @@
 // Crawlee's client is first tried on loopback, because a client that ignores its proxy raises no error.
 // A POST becomes a GET after a 301 or a 302, as in a browser. Otherwise a form could be submitted twice.
 
-import { type EventEmitter, setMaxListeners } from "node:events";
-import { type BrowserPage, type Navigation, takeTurns } from "./browser.js";
-import { BrowserCache } from "./browser-cache.js";
-import { AccountCookies, type AccountOptions } from "./crawlee-account.js";
+import { setMaxListeners } from "node:events";
+import { type BrowserPool, leaseBrowsers } from "./crawlee-browsers.js";
 import { type Context, type Hooks, hooks, proxyInfoOf, RUN_ENDED, UNLIMITED_MS } from "./crawlee-hooks.js";
 import { type Crawl, exceptStatuses, type LeasedClient } from "./crawlee-http.js";
 import { type Client3, wrapClient3 } from "./crawlee-http3.js";
@@ -22,32 +20,25 @@ import { crawleePlaces, type TaskCounter } from "./crawlee-places.js";
 import {
   aroundEachRequest,
   findNavigation,
+  httpClientOf,
+  replaceHttpClient,
   replaceRobotsFiles,
   setOuterTimeouts,
-  wrapHttpClient,
 } from "./crawlee-private.js";
 import { Renewals } from "./crawlee-renewal.js";
 import { exceptRobotsTxt, RobotsFiles } from "./crawlee-robots.js";
 import { Forwarder } from "./forwarder.js";
 import { downloads } from "./got.js";
-import { check, checkOptions, type LeaseOptions } from "./options.js";
-import type { Place } from "./places.js";
-import { openRelay, type Relay } from "./relay.js";
-import { Turns } from "./turns.js";
+import { check, type LeaseOptions } from "./options.js";
 
 /** The time for which the lock of a request in the queue is prolonged. */
 const LOCK_SECONDS = 60;
-/** The most browser pages that may wait for a turn while new pages start instead. Each keeps a context open. */
-const MAX_WAITING_TABS = 20;
 /** These crawlers send requests that take no turn or use no proxy. JSDOM, for example, loads frames and styles itself. */
 const UNSUPPORTED = ["AdaptivePlaywrightCrawler", "JSDOMCrawler", "StagehandCrawler"];
 const USE_ANOTHER = "Use CheerioCrawler, HttpCrawler or PlaywrightCrawler of Crawlee 3.18 or 4";
-/** The browser pools that a crawler of ours already uses. */
-const leasedPools = new WeakSet<BrowserPool>();
 
 // These types have the parts of Crawlee 3 and 4 that the adapter uses.
-interface Options extends Hooks, AccountOptions {
-  browserPool?: unknown;
+interface Options extends Hooks {
   ignoreHttpErrorStatusCodes?: number[];
   ignoreTlsErrors?: boolean;
   maxRequestsPerCrawl?: number;
@@ -63,12 +54,6 @@ interface Crawler extends TaskCounter {
   run(...parameters: unknown[]): Promise<unknown>;
   addRequests(sources: object, options?: object): Promise<unknown>;
 }
-interface BrowserPool {
-  browserPlugins?: { useIncognitoPages?: boolean }[];
-  prePageCreateHooks: ((id: string, controller: unknown, options?: object) => unknown)[];
-  postPageCreateHooks: ((page: BrowserPage & EventEmitter) => unknown)[];
-  getPageId(page: BrowserPage): string;
-}
 
 /** Creates a `CheerioCrawler`, `HttpCrawler` or `PlaywrightCrawler` that sends every request through a leased proxy. */
 export function leaseCrawler<O, C, Configuration = never>(
@@ -81,24 +66,21 @@ export function leaseCrawler<O, C, Configuration = never>(
   check(!given.proxyConfiguration, "leave out proxyConfiguration, because the crawler uses the forwarder");
   const classes = classNamesOf(type);
   checkSupported(classes);
-  checkOptions(options);
+  const forwarder = new Forwarder(options);
   // A bundler may add to the name of a class.
   const isBrowser = "launchContext" in given || classes.some((name) => /^_?BrowserCrawler\d*$/.test(name));
   // These are Crawlee's own defaults.
   const defaultSeconds = isBrowser ? 60 : 30;
   const timeoutMs = Math.min(1000 * (given.navigationTimeoutSecs ?? defaultSeconds), UNLIMITED_MS);
-  const launch = isBrowser ? launchOptions(given) : {};
 
   // Create the crawler with our hooks, and wrap its HTTP client and its browser pages.
-  // `get` is called only later, when `leased` exists.
-  const get = (url: string) => leased.getFile(url, given.ignoreTlsErrors ?? true);
+  // `get` is called only later, when `files` exists.
+  const get = (url: string) => files.getFile(url, given.ignoreTlsErrors ?? true);
   const { respectRobotsTxtFile: respect } = given;
   const userAgent = typeof respect === "object" ? respect?.userAgent : undefined;
   const robots = respect ? new RobotsFiles(get, options.rule, userAgent) : undefined;
   const renewals = new Renewals();
-  const allOptions = { ...given, ...launch, ...hooks(given, timeoutMs, renewals, robots) };
-  const account = new AccountCookies();
-  allOptions.postNavigationHooks?.push((context) => account.afterNavigation(context));
+  const allOptions = { ...given, ...hooks(given, timeoutMs, renewals, robots) };
   const crawler = new type(allOptions as O, configuration) as C & Crawler;
   const ruleForPages = robots ? exceptRobotsTxt(options.rule) : options.rule;
   const rule = exceptStatuses(ruleForPages, given.ignoreHttpErrorStatusCodes);
@@ -111,20 +93,22 @@ export function leaseCrawler<O, C, Configuration = never>(
     renewals,
     runEnd: newRunEnd(),
   };
-  const leased: LeasedClient = wrapHttpClient(crawler, (client: Client3 | Client4) =>
+  const client: Client3 | Client4 = httpClientOf(crawler);
+  const wrap = (through: Forwarder): LeasedClient =>
     "stream" in client
-      ? wrapClient3(client, { ...options, rule }, crawl)
-      : wrapClient4(client, { ...options, rule }, crawl),
-  );
+      ? wrapClient3(client, { ...options, rule }, crawl, through)
+      : wrapClient4(client, { ...options, rule }, crawl, through);
+  const leased = wrap(forwarder);
+  replaceHttpClient(crawler, leased);
+  // Many sites serve robots.txt to banned exits. A browser's own session would then be slow to leave such an exit.
+  const files = crawler.browserPool ? wrap(new Forwarder(options)) : leased;
   const isCrawlee3 = "stream" in leased;
   if (isCrawlee3) setOuterTimeouts(crawler, UNLIMITED_MS);
   if (isCrawlee3 && !crawler.browserPool) renewals.navigate = findNavigation(crawler);
-  if (isBrowser || crawler.browserPool) leasePages(crawler.browserPool, new Turns(options, MAX_WAITING_TABS), newPlace);
-  if (isCrawlee3 && crawler.browserPool && options.session) account.share(crawler, given);
+  if (isBrowser || crawler.browserPool) leaseBrowsers(crawler.browserPool, options, forwarder, newPlace);
   if (robots) replaceRobotsFiles(crawler, (url) => robots.find(url));
 
   // Wrap the handling of each request, the download of URL lists, and the whole run.
-  const forwarder = new Forwarder(options);
   aroundEachRequest(crawler, async (context: Context, handle) => {
     const { request } = context;
     if (isCrawlee3) context.proxyInfo = proxyInfoOf(forwarder, context);
@@ -133,7 +117,6 @@ export function leaseCrawler<O, C, Configuration = never>(
       // A request that skips its navigation runs no hooks, but its handler may fetch the page.
       if (request.skipNavigation || given.streamHandler) await robots?.beforeRequest(request);
       await handle();
-      await account.afterHandler(context);
     } catch (error) {
       // Crawlee counts a retry for every error, but the end of the run must not use one up.
       if (error === RUN_ENDED) request.retryCount--;
@@ -162,15 +145,6 @@ function checkSupported(classes: string[]): void {
   // All crawlers inherit from BasicCrawler, so only the class itself is refused.
   check(classes[0] !== "BasicCrawler", `BasicCrawler is not supported. ${USE_ANOTHER}`);
   for (const name of classes) check(!UNSUPPORTED.includes(name), `${name} is not supported. ${USE_ANOTHER}`);
-}
-
-/** Returns the options that give each page of a browser a context of its own. */
-function launchOptions(given: Options): Pick<Options, "launchContext"> {
-  // Crawlee 4 refuses a launchContext beside a pool that the user has built.
-  if (given.browserPool) return {};
-  const launchContext = { useIncognitoPages: true, ...given.launchContext };
-  check(launchContext.useIncognitoPages, "leave out useIncognitoPages: each page needs its own context");
-  return { launchContext };
 }
 
 /** Makes `run` check first that the HTTP client uses proxies, and abort the waiting pages at its end. */
@@ -204,46 +178,4 @@ function keepLocked(crawler: Crawler, id: string): NodeJS.Timeout {
   const prolong = () =>
     crawler.requestQueue?.client?.prolongRequestLock(id, { lockSecs: LOCK_SECONDS }).catch(() => {});
   return setInterval(prolong, (1000 * LOCK_SECONDS) / 2);
-}
-
-/** Gives each new page of a browser pool its own relay to the forwarder, and makes its navigations take turns. */
-function leasePages(pool: BrowserPool, turns: Turns<Navigation>, newPlace: () => Place | undefined): void {
-  check(
-    pool?.browserPlugins?.every((plugin) => plugin.useIncognitoPages),
-    "browserPool must be a local BrowserPool whose launchContext has useIncognitoPages: each page needs its own context",
-  );
-  check(!leasedPools.has(pool), "another crawler already uses this browserPool. Give each crawler its own");
-  leasedPools.add(pool);
-  const relays = new Map<string, Relay>();
-  const cache = new BrowserCache();
-  // The lists of hooks are copied, because they may come from options that another crawler uses too.
-  pool.prePageCreateHooks = [...pool.prePageCreateHooks];
-  pool.postPageCreateHooks = [...pool.postPageCreateHooks];
-  pool.prePageCreateHooks.push(async (id, _, options) => {
-    check(options, "the browser pool needs useIncognitoPages, because each page has its own exit");
-    const relay = await openRelay(turns.forwarder);
-    relays.set(id, relay);
-    // `proxy` is for Playwright, and the other two for Puppeteer. "<-loopback>" proxies even local addresses.
-    Object.assign(options, { proxy: { server: relay.url }, proxyServer: relay.url, proxyBypassList: ["<-loopback>"] });
-  });
-  pool.postPageCreateHooks.push((page) => {
-    const relay = relays.get(pool.getPageId(page)) as Relay;
-    relays.delete(pool.getPageId(page));
-    // The report waits for the end of the page, so that the request handler can go on using the exit.
-    const reports: (() => unknown)[] = [];
-    takeTurns(page, turns, {
-      prepare: relay.use,
-      cache,
-      defer: (report) => reports.push(report),
-      place: newPlace(),
-      isOfCrawler: true,
-    });
-    // A further navigation first sends the report of the one before, so there is never more than one in the list.
-    const goto = page.goto;
-    page.goto = async (url, options) => {
-      await reports.pop()?.();
-      return goto(url, options);
-    };
-    page.once("close", relay.close).once("close", () => reports.pop()?.());
-  });
 }

@@ -1,12 +1,13 @@
 // The client of the forwarder, and its errors. docs/reference/protocol.md describes the protocol.
 //
 // A "turn" is the forwarder's permission to send one request through one exit.
+import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { Agent, type IncomingMessage, type RequestOptions, request } from "node:http";
 import type { Socket } from "node:net";
 import { text } from "node:stream/consumers";
 import type { Limit } from "./log-counts.js";
-import { check, type LeaseOptions } from "./options.js";
+import { check, checkOptions, type LeaseOptions } from "./options.js";
 import type { OwnLimit } from "./own-limits.js";
 
 const DEFAULT_URL = "http://127.0.0.1:3128";
@@ -120,14 +121,18 @@ function partsOf(name: string): string[] {
 
 export class Forwarder {
   readonly origin: string;
-  readonly user: string;
   readonly password: string;
-  readonly hasSession: boolean;
+  /** The settings of the user name, as the program has given them. */
+  readonly #parts: string[];
+  /** The setting that names a session of our own. It is null once the pool has turned out to serve no sessions. */
+  #ownSession?: string | null;
   /** Whether the forwarder has ever answered. */
   hasAnswered = false;
   readonly #agent = new Agent({ keepAlive: true, timeout: IDLE_MS });
 
-  constructor({ forwarder = defaultUrl(), pool, selector = {}, session, site }: LeaseOptions) {
+  constructor(options: LeaseOptions) {
+    checkOptions(options);
+    const { forwarder = defaultUrl(), pool, selector = {}, session, site } = options;
     check(/^http:\/\//.test(forwarder) && URL.canParse(forwarder), `forwarder must be a URL such as ${DEFAULT_URL}`);
     const url = new URL(forwarder);
     const name = decodeURIComponent(url.username).replace(/^-$/, "");
@@ -139,9 +144,36 @@ export class Forwarder {
       if (value) parts = [...parts.filter((part) => !part.startsWith(`${key}=`)), `${key}=${value}`];
     }
     this.origin = url.origin;
-    this.user = parts.join(",") || "-";
-    this.hasSession = parts.some((part) => part.startsWith("session="));
+    this.#parts = parts;
     this.password = decodeURIComponent(url.password) || "x";
+  }
+
+  get user(): string {
+    return [...this.#parts, this.#ownSession ?? []].flat().join(",") || "-";
+  }
+
+  get hasNamedSession(): boolean {
+    return this.#parts.some((part) => part.startsWith("session="));
+  }
+
+  get hasSession(): boolean {
+    return this.hasNamedSession || Boolean(this.#ownSession);
+  }
+
+  /** Keeps one exit with a session of a random name, unless the program has named one. */
+  keepExit(): void {
+    if (!this.hasSession) this.#ownSession = `session=browser-${randomUUID()}`;
+  }
+
+  /**
+   * Gives up our own session if this error says that the pool's addresses change with each connection. Returns whether
+   * a new request for a turn would avoid the error.
+   */
+  dropsSessionFor(error: unknown): boolean {
+    const hasNoFixedExit = error instanceof LeaseError && error.causes.join() === "RotatingExit";
+    if (!hasNoFixedExit || this.#ownSession === undefined) return false;
+    this.#ownSession = null;
+    return true;
   }
 
   proxyUrl(user: string): string {

@@ -25,7 +25,7 @@ export interface LeaseOptions {
   rule?: (response: SiteResponse) => Result | false | null | undefined;
   /** Whether the block pages of known defences count as bans without a rule. The default is true. */
   knownBlocks?: boolean;
-  /** Whether a block page that is given up throws `PageRefused`. By default, you get it with the header `Px-Block`. */
+  /** Whether a block page that is given up throws `PageRefused`. The default is true. */
   raiseRefused?: boolean;
   /** For how many seconds a request asks again if the forwarder has no exit. By default there is no limit. */
   wait?: number;

@@ -2,7 +2,7 @@
 // from the pool, the forwarder or the client, and not from the site. Times are in seconds.
 //
 // A `Turn` is the forwarder's permission to send one request, and says what that request has waited for.
-import type { Turn } from "./forwarder.js";
+import type { Forwarder, Turn } from "./forwarder.js";
 
 /** A limit matters if it has held requests back for more than FEW_SECONDS, and more than MUCH_TIME of the time. */
 const FEW_SECONDS = 2;
@@ -16,6 +16,8 @@ const LIMITS = {
   LeasesPerSite: "the forwarder's number of leases for a site. Raise --leases-per-site",
   LeasesPerTarget: "the leases that its sessions get for a site. Add proxies, or raise the pool's maxLeasesPerTarget",
   Session: "the rate of one exit, which its session keeps. If it has not logged in, leave out the option session",
+  Browser:
+    "the rate of one exit, which the pages of a browser share. If it has not logged in, set useIncognitoPages in launchContext",
   Concurrency:
     "the requests to one host at a time. Raise the option concurrency, but more requests through a proxy can get its exit banned",
 };
@@ -32,7 +34,7 @@ export function isOfPool({ by }: OwnLimit): boolean {
 
 /** Whether this limit caps the number of exits that the crawl uses, so that more proxies would not help. */
 export function limitsExits({ by }: OwnLimit): boolean {
-  return by === "Session" || by === "LeasesPerSite";
+  return by === "Session" || by === "Browser" || by === "LeasesPerSite";
 }
 
 export function describeLimit({ by, message }: OwnLimit): string {
@@ -40,8 +42,10 @@ export function describeLimit({ by, message }: OwnLimit): string {
 }
 
 /** Returns the limit for which a turn has waited. */
-export function limitOf({ bottleneck, limit }: Turn, hasSession: boolean): OwnLimit | undefined {
-  return hasSession && limit?.heldBack && limit.by.endsWith("PerExit") ? { by: "Session" } : bottleneck;
+export function limitOf({ bottleneck, limit }: Turn, { hasSession, hasNamedSession }: Forwarder): OwnLimit | undefined {
+  const waitsForOneExit = hasSession && limit?.heldBack && limit.by.endsWith("PerExit");
+  if (!waitsForOneExit) return bottleneck;
+  return { by: hasNamedSession ? "Session" : "Browser" };
 }
 
 /** Adds up for how long each limit has held requests back. */

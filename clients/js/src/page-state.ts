@@ -42,6 +42,8 @@ export interface Sender<R, T> {
   followsRedirects?: boolean;
   /** Recognises errors that say nothing about the exit or the site. They are thrown at once. */
   isLocal?(error: unknown): boolean;
+  /** Runs when an attempt has failed, before the page waits for its next turn. */
+  afterFailure?(): void;
   /** Takes over the report of a success. Until that is sent, the lease keeps its exit. */
   defer?(report: () => Promise<unknown>): void;
 }
@@ -127,7 +129,7 @@ export interface Exchange<R, T> {
   attempt: Attempt<T>;
   /** Whether the response is a challenge that can still be answered. */
   challenge?: boolean;
-  /** Whether the program has to answer that challenge, which is the case in a session. */
+  /** Whether the program has to answer that challenge, which is the case in a session without `raiseRefused`. */
   isForProgram?: boolean;
 }
 

@@ -56,7 +56,7 @@ export class TurnAsker {
     let askedAt = Infinity;
     const start = performance.now();
     while (true) {
-      if (error) {
+      if (error && !this.forwarder.dropsSessionFor(error)) {
         const temporary = temporaryError(error, target);
         const startLimit = this.forwarder.hasAnswered ? Infinity : START_SECONDS;
         const patience = Math.min(this.options.wait ?? Infinity, startLimit);
@@ -88,6 +88,8 @@ export class TurnAsker {
     const askAgain = () => this.forwarder.turn({ id: turn.id, target: asking.origin, wait: true }, signal);
     const wait = async () => {
       while (turn.seconds) {
+        const obstacle = parseError(turn.message ?? "");
+        if (this.forwarder.dropsSessionFor(obstacle)) throw obstacle;
         asking.obstacle = turn.message;
         if (turn.message) crawlLog.wait(target, turn.message);
         const error = parseError(turn.error ?? "");
@@ -101,7 +103,7 @@ export class TurnAsker {
         await this.#stepAside(asking, wait);
         if (turn.action === "Wait") turn = await askAgain();
       }
-      const limit = limitOf(turn, this.forwarder.hasSession);
+      const limit = limitOf(turn, this.forwarder);
       if (limit) crawlLog.holdBack(target, started, limit);
       return turn;
     } catch (error) {

@@ -30,7 +30,7 @@ import { Download } from "./download.js";
 import { Forwarder, LeaseError, type Turn } from "./forwarder.js";
 import { HostMemory } from "./host-memory.js";
 import { Judge, type Judgement } from "./judge.js";
-import { checkOptions, type LeaseOptions } from "./options.js";
+import type { LeaseOptions } from "./options.js";
 import {
   type Asking,
   beginPage,
@@ -94,19 +94,20 @@ function addDetails(error: Error, message: string): void {
 
 /** Loads the pages of one `fetch`, crawler or browser context, with a turn from the forwarder for each request. */
 export class Turns<R extends PageRequest> {
-  readonly forwarder: Forwarder;
   readonly #asker: TurnAsker;
   readonly #hosts = new HostMemory<R>();
   readonly #judge: Judge;
+  /** Whether a block page that is given up is an error. Otherwise the program gets it, and may answer a challenge. */
+  readonly raisesRefused: boolean;
 
   constructor(
     readonly options: LeaseOptions,
-    readonly maxWaitingPages = MAX_WAITING_PAGES,
+    readonly forwarder = new Forwarder(options),
+    maxWaitingPages = MAX_WAITING_PAGES,
   ) {
-    checkOptions(options);
-    this.forwarder = new Forwarder(options);
     this.#asker = new TurnAsker(this.forwarder, options, maxWaitingPages);
     this.#judge = new Judge(options);
+    this.raisesRefused = options.raiseRefused ?? true;
   }
 
   /** Returns the known block that a response shows, unless the option `knownBlocks` is off. */
@@ -209,7 +210,7 @@ export class Turns<R extends PageRequest> {
     const chain = [...planned.slice(0, -1), request];
     const address = addressOf(turn, this.forwarder.hasSession);
     const challenge = attempt.block && isChallenge(attempt.block) && !attempt.reply?.hasFailedChallenge;
-    const isForProgram = challenge && this.forwarder.hasSession;
+    const isForProgram = challenge && this.forwarder.hasSession && !this.raisesRefused;
     const sent = { turn, address, host, request, chain, started, isRepetition, followsFailure };
     return { ...sent, attempt, challenge, isForProgram };
   }
@@ -291,6 +292,7 @@ export class Turns<R extends PageRequest> {
   /** Discards a failed response, and lets the forwarder say how the page goes on. */
   async #reject<T>(page: PageState<R, T>, { attempt, chain, challenge }: Exchange<R, T>): Promise<void> {
     await attempt.reply?.discard?.();
+    page.sender.afterFailure?.();
     page.refused = { ...attempt, chain };
     page.isRefusalStale = false;
     if (attempt.block) page.blockPages++;
@@ -390,7 +392,7 @@ export class Turns<R extends PageRequest> {
     const { reply, error, report, chain, block } = refused;
     const wasRetried = page.blockPages > 1;
     if (reply && block) return this.#giveUpBlock(marked(reply, chain, block), block, wasRetried, sender, asking);
-    if (reply && (reply.status >= 400 || this.options.raiseRefused === false)) return marked(reply, chain);
+    if (reply && (reply.status >= 400 || !this.raisesRefused)) return marked(reply, chain);
     if (reply) {
       const text = `your rule still says ${report.result} for this page of ${asking.target}, whose status is ${reply.status}`;
       throw new LeaseError("PageRefused", text);
@@ -422,17 +424,19 @@ export class Turns<R extends PageRequest> {
   }
 
   /**
-   * Ends a page that has stayed a block page. The program may answer the challenge itself, so it gets the page that it
-   * would get without the table of blocks.
+   * Ends a page that has stayed a block page. A program that answers challenges gets the page that it would get without
+   * the table of blocks.
    */
   async #giveUpBlock<T>(loaded: Loaded<R, T>, block: Block, wasRetried: boolean, sender: Sender<R, T>, asking: Asking) {
     const { chain } = loaded;
     const request = chain.at(-1) as R;
     const host = hostOf(request.url);
     const extent = this.#hosts.hasServed(request) && !crawlLog.keepsRefusing(host) ? "somePages" : "everyExit";
-    if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? extent : "page", sender.browser);
-    if (this.options.raiseRefused) {
-      const text = `${host} answers this page with ${block.title} (${block.name})`;
+    const unretried = this.raisesRefused ? "failedPage" : "page";
+    if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? extent : unretried, sender.browser);
+    if (this.raisesRefused) {
+      const remedy = isChallenge(block) ? ". If your program answers challenges, set raiseRefused to false" : "";
+      const text = `${host} answers this page with ${block.title} (${block.name})${remedy}`;
       throw Object.assign(new LeaseError("PageRefused", text), { block: block.name });
     }
     const hop = await sender.follow?.(chain, loaded);
