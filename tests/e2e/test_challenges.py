@@ -11,7 +11,7 @@ from crawling.node import connect
 from crawling.run import crawl, pages
 from crawling.system import cooldowns
 from test_adapters import each_library
-from test_blocked_crawls import UNCHANGED, block_page, client, is_good
+from test_blocked_crawls import UNCHANGED, WITH_MARKS, block_page, client, is_good
 from test_fallback import CHEAP, two_pools
 from test_nodejs import FETCH, run
 
@@ -102,7 +102,7 @@ def answer_challenge(fetch, shop):
 @each_library
 def test_a_session_answers_a_challenge_for_everybody_and_shows_its_cookie_to_no_other_exit(library, shop, caplog):
     challenge_everybody(shop)
-    with client(library, session=account(shop)) as fetch:
+    with client(library, session=account(shop), raise_refused=False) as fetch:
         answer_challenge(fetch, shop)
     assert len(shop.addresses()) > 1, "the client has tested another exit"
     assert len(addresses_with_cookie(shop)) == 1
@@ -114,14 +114,14 @@ def test_a_session_answers_a_challenge_for_everybody_and_shows_its_cookie_to_no_
 @pytest.mark.parametrize(("pool", "section"), [("six", "/"), ("six", "/page"), ("one", "/")])
 def test_the_program_gets_the_challenge_of_its_own_exit(has_session, pool, section, shop):
     challenge_everybody(shop, section)
-    with client("requests", pool, session=account(shop, has_session)) as fetch:
+    with client("requests", pool, session=account(shop, has_session), raise_refused=False) as fetch:
         answer_challenge(fetch, shop)
 
 
 @pytest.mark.group("more-crawls")
 def test_a_crawl_that_ignores_a_challenge_for_everybody_gets_each_one_and_keeps_its_exit(shop):
     challenge_everybody(shop)
-    with client("requests") as fetch:
+    with client("requests", raise_refused=False) as fetch:
         assert [fetch(url, headers=COOKIE).mark for url in pages(shop.https, 9)] == [None] + [NAME] * 8
     assert len(addresses_with_cookie(shop)) == 1
 
@@ -131,7 +131,7 @@ def test_an_account_in_scrapy_gets_a_challenge_for_everybody(shop, tmp_path):
     challenge_everybody(shop)
     shop.page = 200, {"Set-Cookie": "user=1"}, "Hello"
     requests = [(url, {"lease_account": account(shop)}) for url in pages(shop.https, 4)]
-    run = crawl(tmp_path, requests, **UNCHANGED, CONCURRENT_REQUESTS=1, DEFAULT_REQUEST_HEADERS=COOKIE)
+    run = crawl(tmp_path, requests, **WITH_MARKS, CONCURRENT_REQUESTS=1, DEFAULT_REQUEST_HEADERS=COOKIE)
     assert [result["meta"].get("lease_block") for result in run.results.values()] == [None, NAME, NAME, NAME]
     assert addresses_with_cookie(shop) == {shop.addresses()[0]}
     assert "CRAWL_LEASES_BANNED_STATUS=[]" in run.log

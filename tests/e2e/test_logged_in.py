@@ -14,9 +14,11 @@ from types import SimpleNamespace
 import pytest
 from crawling.logged_in import LIBRARIES, Worker
 from crawling.proxy_sites import apply_site
+from crawling.rounds import Request, one_by_one, send
 from crawling.run import pages
 from crawling.system import administer, cooldowns, kubectl, objects, wait_for
-from crawling.web import EXITS
+from crawling.web import EXITS, FORBIDDEN
+from libraries import IN_NODE, each_engine
 
 from crawl_leases import NoProxyAvailable
 from crawl_leases._page import case
@@ -42,6 +44,10 @@ class Mail:
     def _respond(self, visit):
         if visit.path == "/login":
             return self._log_in(visit)
+        if not visit.path.startswith("/page/"):
+            return (200, {}, "front") if visit.path == "/" else (404, {}, "missing")
+        if not visit.path.startswith("/page/"):
+            return 200, {}, "form"
         number = int(visit.path.rpartition("/")[2])
         link = f"/page/{number + 1}" if number < self.last_page else ""
         if not self._is_logged_in(visit):
@@ -108,6 +114,7 @@ def test_it_does_not_give_way_and_the_waiting_crawler_says_why(shop, library, to
         ("scrapy", {}),
         ("scrapy", {"CRAWL_LEASES_ROTATE": False}),
         ("scrapy", {"CONCURRENT_REQUESTS": 1}),
+        pytest.param("fetch", {}, marks=IN_NODE),
     ],
     ids=str,
 )
@@ -133,32 +140,34 @@ def test_it_gets_every_page_that_its_own_exit_can_get(shop, library, options):
 
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("errors", [[502], [502] * 3, [503] * 8], ids=["once", "restart", "outage"])
-def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
+@pytest.mark.parametrize("library, options", [("requests", {"retries": 1}), pytest.param("fetch", {}, marks=IN_NODE)])
+def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, library, options, errors):
     """The proxy fails for a while and then recovers. Through any other exit, the worker would get the login form."""
     mail = Mail(shop)
     remaining = iter(errors)
     # The errors come after the login and three pages.
     shop.proxy_error = lambda _: next(remaining, None) if len(shop.visits) == 4 else None
-    with Worker("requests", shop.http, "six", retries=1) as worker:
+    with Worker(library, shop.http, "six", **options) as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
     assert shop.proxy_errors == len(errors)
 
 
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_it_stays_while_its_vendor_is_used_up(shop, scheme):
+@each_engine
+def test_it_stays_while_its_vendor_is_used_up(shop, library, scheme):
     """The cookie counts as a login. After the first page, the crawl waits out three 402s of its proxy."""
     errors = iter([402] * 3)
     shop.page = 200, {"Connection": "close"}, "Hello"
     shop.proxy_error = lambda _: next(errors, None) if shop.visits else None
-    with LeaseSession("six") as session:
-        session.cookies["account"] = "7"
-        assert all(session.get(url, verify=False).ok for url in pages(getattr(shop, scheme), 3))
+    requests = [Request(url, headers={"Cookie": "account=7"}) for url in pages(getattr(shop, scheme), 3)]
+    assert send(library, "six", one_by_one(requests)) == [(200, "Hello")] * 3
     assert (shop.proxy_errors, len(shop.addresses())) == (3, 1)
 
 
 @pytest.mark.group("more-crawls")
-def test_it_stays_when_its_connection_is_cut_twice_in_a_row(shop):
+@each_engine
+def test_it_stays_when_its_connection_is_cut_twice_in_a_row(shop, library):
     mail = Mail(shop)
     cuts = iter([ConnectionResetError()] * 2)
 
@@ -170,7 +179,7 @@ def test_it_stays_when_its_connection_is_cut_twice_in_a_row(shop):
         return mail._respond(visit)
 
     shop.policy = respond
-    with Worker("requests", shop.https, "six") as worker:
+    with Worker(library, shop.https, "six") as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
     assert next(cuts, None) is None
 
@@ -188,46 +197,48 @@ def test_why_quotes_the_vendor_to_a_crawl_with_one_thread(shop):
 
 
 @pytest.mark.group("more-crawls")
-def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):
+@each_engine
+def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop, library):
     mail = Mail(shop)
     apply_site(shop, maxRequestsPerSecondPerExit=4)
-    with Worker("requests", shop.https, "six") as worker:
+    with Worker(library, shop.https, "six") as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
         # On a slow machine, the line of each minute repeats the advice.
-        advice = [line for line in worker.log.splitlines() if "rotate=True" in line]
+        advice = [line for line in worker.log.splitlines() if "rotate" in line]
         assert advice
         assert sum(" pages/s" not in line for line in advice) <= 1
 
 
 @pytest.mark.group("more-crawls")
-def test_it_may_log_in_after_it_has_waited_for_a_rate(shop):
+@each_engine
+def test_it_may_log_in_after_it_has_waited_for_a_rate(shop, library):
     """The low rate spreads the crawl over several exits. After the login, it must keep to the one that has sent it."""
     mail = Mail(shop)
     apply_site(shop, maxRequestsPerSecondPerExit=4)
-    with LeaseSession("six") as session:
-        wait_for("two exits", lambda: all(map(session.get, pages(shop.http, 4))) and len(shop.addresses()) > 1)
-        session.post(f"{shop.http}/login")
-        assert_is_still_logged_in(session, shop, mail)
+    urls = pages(shop.http, mail.last_page)
+    results = send(library, "six", one_by_one([*urls, Request(f"{shop.http}/login", "user=me"), *urls]))
+    assert len({visit.address for visit in shop.visits[: len(urls)]}) > 1
+    assert [result.text.split()[0] for result in results] == ["form"] * len(urls) + ["welcome"] + ["page"] * len(urls)
 
 
 @pytest.mark.group("more-crawls")
-def test_it_may_log_in_after_parallel_requests_and_is_warned_of_later_ones(shop, caplog):
-    """Parallel requests use several exits. That is harmless before the login, but after it deserves one warning."""
+def test_it_may_log_in_after_parallel_requests_and_keeps_its_exit_for_later_ones(shop, caplog):
+    """Parallel requests use several exits before the login. After it they share one, and the log names `rotate`."""
 
     def fetch_in_parallel():
-        before = len(shop.visits)
+        """Returns the kinds of the responses."""
         with ThreadPoolExecutor(4) as threads:
-            list(threads.map(session.get, pages(shop.http, 8)))
-        return len({visit.address for visit in shop.visits[before:]}) > 1
+            return {response.text.split()[0] for response in threads.map(session.get, pages(shop.http, 8))}
 
     mail = Mail(shop)
     with LeaseSession("six") as session:
-        wait_for("two exits", fetch_in_parallel)
+        wait_for("two exits", lambda: fetch_in_parallel() and len(shop.addresses()) > 1)
         session.post(f"{shop.http}/login")
         assert_is_still_logged_in(session, shop, mail)
-        assert "give it a session" not in caplog.text
-        wait_for("two exits", fetch_in_parallel)
-    assert caplog.text.count("give it a session") == 1
+        assert "rotate=True" not in caplog.text
+        for _ in range(3):
+            assert fetch_in_parallel() == {"page"}
+    assert caplog.text.count("wait for a single exit") == 1
 
 
 @pytest.mark.group("more-crawls")
@@ -241,6 +252,33 @@ def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
         # Without a pause, the first exit would get the next request.
         wait_for("the end of the pause", lambda: all(member.turn < monotonic() for member in members(session)))
         assert_is_still_logged_in(session, shop, mail)
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+def test_it_keeps_the_exit_through_which_its_login_was_retried_in_node(shop):
+    """The pages take longer than the first exit's pause, so that exit is free again for the last ones."""
+    mail = Mail(shop)
+    respond = shop.policy
+    shop.policy = lambda visit: (429, {}, "") if len(shop.visits) == 1 else respond(visit)
+    shop.delay = 0.3
+    urls = pages(shop.http, mail.last_page)
+    results = send("fetch", "six", one_by_one([Request(f"{shop.http}/login", "user=me"), *urls]))
+    assert [result.text.split()[0] for result in results] == ["welcome"] + ["page"] * len(urls)
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+@pytest.mark.parametrize("trouble", ["ban", "proxy"])
+def test_a_crawl_with_a_cookie_leaves_a_failing_exit_and_loses_no_page_in_node(shop, trouble):
+    """The first exit fails from its second page on. With `wait`, the crawl does not wait long for it to recover."""
+    if trouble == "ban":
+        shop.policy = lambda visit: FORBIDDEN if shop.visits[1:] and visit.address == shop.visits[0].address else None
+    else:
+        shop.proxy_error = lambda exit: 502 if shop.visits and exit == shop.visits[0].address else None
+    requests = [Request(url, headers={"Cookie": "visitor=1"}) for url in pages(shop.http, 6)]
+    assert [result.status for result in send("fetch", "six", one_by_one(requests), wait=5)] == [200] * len(requests)
+    assert cooldowns(shop) <= {shop.visits[0].address}
 
 
 @pytest.mark.group("more-crawls")
