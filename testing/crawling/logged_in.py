@@ -1,7 +1,7 @@
 """Programs that log in and then fetch one page at a time, with default settings unless the test names others.
 
 Each runs in a process of its own. It fetches /login, and then what the link in each response names, until a response
-has no link. It prints the first word of each response.
+has no link. It prints the first word of each response. The program for `fetch` is logged_in.mjs.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ import re
 import subprocess
 import sys
 import tempfile
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from . import CLIENT_SOURCE, TESTING
@@ -31,6 +31,13 @@ class Worker:
         command = [sys.executable, "-u", "-m", __name__, library, json.dumps([url, pool, headers, options])]
         source = os.environ.get("BENCH_CLIENT_SOURCE", CLIENT_SOURCE)
         environment = {**os.environ, "PYTHONPATH": f"{source}:{TESTING}"}
+        self._forwarder = ExitStack()
+        if library == "fetch":
+            # The programs in Python import this module too, and must not load the test system.
+            from .node import connect, write_program
+
+            command = ["node", write_program(Path(__file__).with_suffix(".mjs").read_text()), command[-1]]
+            environment["HTTPS_PROXY"] = self._forwarder.enter_context(connect(pool))
         with self._pages.open("w") as pages, self._log.open("w") as log:
             self.process = subprocess.Popen(command, env=environment, stdout=pages, stderr=log)
 
@@ -45,6 +52,7 @@ class Worker:
             self.process.wait(20)
         self.process.kill()
         self.process.wait()
+        self._forwarder.close()
         self._folder.cleanup()
 
     @property

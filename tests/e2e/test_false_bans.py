@@ -8,26 +8,38 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from crawling.proxy_sites import wait_for_refusal
+from crawling.rounds import Request, one_by_one, send
 from crawling.run import Run, crawl, pages
 from crawling.system import cooldowns, pools, wait_for
 from crawling.web import EXITS, FORBIDDEN
+from libraries import FETCH, IN_NODE
 
 from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.group("more-crawls")
 
 LIMITED = (429, {}, "Slow down")
+each_engine = pytest.mark.parametrize("library", ["scrapy", FETCH])
 
 
-def test_random_refusals_rest_no_exit(shop, tmp_path):
+def good_pages(library, folder, urls, pool="six", **settings):
+    """Crawls the URLs in parallel, and returns those that have come. `settings` apply only to Scrapy."""
+    if library == "scrapy":
+        return crawl(folder, urls, CRAWL_LEASES_POOL=pool, **settings).parsed
+    return {url for url, result in zip(urls, send(library, pool, [urls]), strict=True) if result.status == 200}
+
+
+@each_engine
+def test_random_refusals_rest_no_exit(shop, tmp_path, library):
     chance = random.Random(1).random
     shop.policy = lambda visit: FORBIDDEN if chance() < 0.05 else None
     urls = pages(shop.http, 300)
-    assert crawl(tmp_path, urls).parsed == set(urls)
+    assert good_pages(library, tmp_path, urls) == set(urls)
     assert cooldowns(shop) == set()
 
 
-def test_a_crawl_whose_first_sixteen_exits_are_all_banned_finds_the_others(web, shop, tmp_path):
+@each_engine
+def test_a_crawl_whose_first_sixteen_exits_are_all_banned_finds_the_others(web, shop, tmp_path, library):
     exits = [f"127.2.0.{number}" for number in range(1, 41)]
     proxies = [web._proxy(lambda _, exit=exit: exit, exit) for exit in exits]
     banned = set()
@@ -41,11 +53,13 @@ def test_a_crawl_whose_first_sixteen_exits_are_all_banned_finds_the_others(web, 
     shop.delay = 1
     urls = pages(shop.http, 150)
     with pools(web, {"forty": (proxies, {"maxLeases": 1})}):
-        run = crawl(tmp_path, urls, CRAWL_LEASES_POOL="forty", CONCURRENT_REQUESTS=16, ROBOTSTXT_OBEY=False)
-    assert run.parsed == set(urls)
+        assert good_pages(library, tmp_path, urls, "forty", CONCURRENT_REQUESTS=16, ROBOTSTXT_OBEY=False) == set(urls)
 
 
-def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop):
+@pytest.mark.parametrize(
+    ("library", "options"), [("requests", {"retries": 2}), pytest.param("fetch", {}, marks=IN_NODE)]
+)
+def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop, library, options):
     """Each connection has a new address, so a page needs up to seven attempts. They must not count as retries."""
 
     def policy(visit):
@@ -55,8 +69,8 @@ def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop):
         return (403 if is_banned else 200), {}, "Hello"
 
     shop.policy = policy
-    with LeaseSession("rotating", retries=2) as session:
-        assert all(session.get(url, headers={"Connection": "close"}).ok for url in pages(shop.http, 8))
+    requests = [Request(url, headers={"Connection": "close"}) for url in pages(shop.http, 8)]
+    assert send(library, "rotating", one_by_one(requests), **options) == [(200, "Hello")] * 8
 
 
 def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
@@ -91,8 +105,19 @@ def test_the_first_pages_refuse_everybody(shop, monkeypatch, kind, status):
     assert len(cooldowns(shop)) <= 1
 
 
-@pytest.mark.parametrize(("most", "banned"), [(1, 1), (16, 3)])
-def test_real_bans_are_reported_and_lose_no_page(shop, tmp_path, most, banned):
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+@pytest.mark.parametrize(("kind", "status"), [("forbidden", 403), ("limited", 429)])
+def test_the_first_pages_refuse_everybody_in_node(shop, kind, status):
+    results = send("fetch", "six", [pages(shop.http, 20, kind) + pages(shop.http, 20)], wait=20)
+    assert [result.status for result in results] == [status] * 20 + [200] * 20
+    assert len(cooldowns(shop)) <= 1
+
+
+@pytest.mark.parametrize(
+    ("library", "most", "banned"), [("scrapy", 1, 1), ("scrapy", 16, 3), pytest.param("fetch", None, 3, marks=IN_NODE)]
+)
+def test_real_bans_are_reported_and_lose_no_page(shop, tmp_path, library, most, banned):
     """The spider holds at most `most` leases. After 20 requests, the site bans its first `banned` exits."""
 
     def policy(visit):
@@ -101,7 +126,7 @@ def test_real_bans_are_reported_and_lose_no_page(shop, tmp_path, most, banned):
     shop.policy = policy
     shop.delay = 0.02
     urls = pages(shop.http, 80)
-    assert crawl(tmp_path, urls, CRAWL_LEASES_MAX=most).parsed == set(urls)
+    assert good_pages(library, tmp_path, urls, CRAWL_LEASES_MAX=most) == set(urls)
     wait_for_refusal(shop)
     assert cooldowns(shop) <= set(shop.addresses()[:banned])
 
@@ -140,9 +165,11 @@ def test_a_crawler_whose_exits_are_all_banned_finds_others(shop):
 
 
 @pytest.mark.parametrize(("scheme", "refusal"), [("http", LIMITED), ("https", (503, {"Retry-After": "1"}, "Later"))])
-@pytest.mark.parametrize("job_folder", [None, "job"])
-def test_a_refusal_for_rate_costs_no_retry_and_no_exit(shop, tmp_path, scheme, refusal, job_folder):
-    """One page is refused three times, but has only one retry. It still comes, because these refusals do not count."""
+@pytest.mark.parametrize(
+    ("library", "job_folder"), [("scrapy", None), ("scrapy", "job"), pytest.param("fetch", None, marks=IN_NODE)]
+)
+def test_a_refusal_for_rate_costs_no_retry_and_no_exit(shop, tmp_path, scheme, refusal, library, job_folder):
+    """One page is refused three times. It comes even to a spider with one retry, as these refusals do not count."""
 
     def policy(visit):
         is_unlucky = visit.path == "/page/5" and sum(other.path == visit.path for other in shop.visits) <= 3
@@ -150,19 +177,20 @@ def test_a_refusal_for_rate_costs_no_retry_and_no_exit(shop, tmp_path, scheme, r
 
     shop.policy = policy
     urls = pages(getattr(shop, scheme), 20)
-    run = crawl(tmp_path, urls, CRAWL_LEASES_RETRY_TIMES=1, RETRY_TIMES=0, JOBDIR=job_folder)
-    assert run.parsed == set(urls)
+    settings = {"CRAWL_LEASES_RETRY_TIMES": 1, "RETRY_TIMES": 0, "JOBDIR": job_folder}
+    assert good_pages(library, tmp_path, urls, **settings) == set(urls)
     # The three refusals cost three more requests, and one more is allowed.
     assert len(shop.visits) <= len(urls) + 4
     wait_for_refusal(shop)
     assert cooldowns(shop) == set()
 
 
-def test_a_429_with_a_long_wait_rests_the_exit(shop, tmp_path):
+@each_engine
+def test_a_429_with_a_long_wait_rests_the_exit(shop, tmp_path, library):
     """The site keeps refusing the first exit that it sees."""
     shop.ban_first(1, (429, {"Retry-After": "3600"}, "Slow down"))
     urls = pages(shop.http, 10)
-    assert crawl(tmp_path, urls).parsed == set(urls)
+    assert good_pages(library, tmp_path, urls) == set(urls)
     assert cooldowns(shop) == set(shop.addresses()[:1])
 
 

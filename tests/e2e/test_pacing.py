@@ -5,17 +5,20 @@ enough, which the benchmark `rate-limit` does.
 """
 
 import itertools
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 import requests
 from crawling.endless import Crawler
 from crawling.limiters import Haproxy, Nginx
 from crawling.limits import Bucket, Limit, most_within
+from crawling.node import connect
 from crawling.proxy_sites import apply_site, site_status
+from crawling.rounds import send
 from crawling.run import MIDDLEWARE, Run, crawl, pages
 from crawling.system import administer, cooldowns, killed, kubectl, objects, pools, wait_for
 from crawling.web import EXITS, FORBIDDEN, WORKER
+from libraries import FETCH, each_engine
 
 from crawl_leases import ApiError, lease
 from crawl_leases.requests import LeaseSession
@@ -31,6 +34,14 @@ def two_exits(web):
         yield name
 
 
+@contextmanager
+def endless_crawler(library, url, pool):
+    """Yields a running `Crawler`. One in Node.js gets a forwarder of its own."""
+    with ExitStack() as stack:
+        options = {"forwarder": stack.enter_context(connect(pool))} if library == "fetch" else {}
+        yield stack.enter_context(Crawler(library, url, pool=pool, **options))
+
+
 def wait_for_pages(limit, count, start="/"):
     """Waits until the site has served `count` more pages whose paths begin with `start`."""
 
@@ -43,10 +54,7 @@ def wait_for_pages(limit, count, start="/"):
 
 NEEDS_NGINX = pytest.mark.needs("nginx")
 NEEDS_HAPROXY = pytest.mark.needs("haproxy")
-
-
-@pytest.mark.group("proxy-servers")
-@pytest.mark.parametrize(
+each_limiter = pytest.mark.parametrize(
     ("limiter", "most_refused"),
     [
         pytest.param(Nginx(rate=2, burst=2, status=429), 20, id="nginx-429", marks=NEEDS_NGINX),
@@ -56,6 +64,10 @@ NEEDS_HAPROXY = pytest.mark.needs("haproxy")
         pytest.param(Haproxy(count=4, seconds=2, action="reject"), 120, id="haproxy-reject", marks=NEEDS_HAPROXY),
     ],
 )
+
+
+@pytest.mark.group("proxy-servers")
+@each_limiter
 def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_its_rate(
     shop, two_exits, tmp_path, limiter, most_refused
 ):
@@ -84,23 +96,36 @@ def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_it
             wait_for("a rate of about 2", lambda: 1 <= shown_rate() <= 3, timeout=30)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+@each_limiter
+def test_fetch_crawls_a_site_behind_a_limiter_with_as_few_refusals(shop, two_exits, limiter, most_refused):
+    with limiter.guarding(shop) as url:
+        assert [result.status for result in send("fetch", two_exits, [pages(url, 80)])] == [200] * 80
+        assert cooldowns(shop) == set()
+        assert 0 < sum(hit.was_refused for hit in limiter.hits) <= most_refused
+        wait_for("a learned rate", lambda: site_status(shop).get("learnedRequestsPerSecond"), timeout=30)
+
+
 @pytest.mark.group("proxy-servers")
 @pytest.mark.needs("nginx")
-def test_no_page_is_lost_while_nginx_refuses_every_second_request(shop):
+@each_engine
+def test_no_page_is_lost_while_nginx_refuses_every_second_request(shop, library):
     shop.delay = 0.5
     limiter = Nginx(rate=1)
     apply_site(shop, maxRequestsPerSecondPerExit=1.6)
-    with limiter.guarding(shop) as url, Crawler("requests", url, pool="six") as crawler:
+    with limiter.guarding(shop) as url, endless_crawler(library, url, "six") as crawler:
         wait_for("the rate of the site", lambda: 0 < site_status(shop).get("learnedRequestsPerSecond", 0) <= 1)
         wait_for_pages(limiter, 20)
         assert crawler.lost == []
 
 
 @pytest.mark.group("slow")
-def test_exits_that_waiting_does_not_cure_go_into_cooldown_while_the_others_work(shop):
+@each_engine
+def test_exits_that_waiting_does_not_cure_go_into_cooldown_while_the_others_work(shop, library):
     shop.policy = lambda visit: FORBIDDEN if len(shop.visits) > 20 and visit.address in EXITS[:2] else None
     shop.delay = 0.5
-    with Crawler("requests", shop.https, pool="six") as crawler:
+    with endless_crawler(library, shop.https, "six") as crawler:
         wait_for("the cooldowns", lambda: cooldowns(shop) == set(EXITS[:2]))
         assert crawler.lost == []
     bans = [item for item in objects("proxycooldowns") if item["spec"].get("target") == shop.host]
@@ -108,9 +133,11 @@ def test_exits_that_waiting_does_not_cure_go_into_cooldown_while_the_others_work
 
 
 @pytest.mark.group("slow")
-def test_a_slow_host_does_not_hold_back_another_host_of_its_domain(web, shop, two_exits, tmp_path):
-    slow = f"api.hosts-{WORKER}.example"
-    fast = f"www.hosts-{WORKER}.example"
+@pytest.mark.parametrize("library", ["scrapy", FETCH])
+def test_a_slow_host_does_not_hold_back_another_host_of_its_domain(web, shop, two_exits, tmp_path, library):
+    domain = f"hosts-{library}-{WORKER}.example"
+    slow = f"api.{domain}"
+    fast = f"www.{domain}"
     web.name(shop, [slow, fast])
 
     def policy(visit):
@@ -120,8 +147,11 @@ def test_a_slow_host_does_not_hold_back_another_host_of_its_domain(web, shop, tw
 
     shop.policy = policy
     urls = [*pages(f"http://{slow}", 2), *pages(f"http://{fast}", 40)]
-    assert crawl(tmp_path, urls, CRAWL_LEASES_POOL=two_exits, JOBDIR="job").parsed == set(urls)
-    status = wait_for("the site", lambda: administer("GET", f"proxysites/hosts-{WORKER}.example").get("status"))
+    if library == "scrapy":
+        assert crawl(tmp_path, urls, CRAWL_LEASES_POOL=two_exits, JOBDIR="job").parsed == set(urls)
+    else:
+        assert {result.status for result in send(library, two_exits, [urls])} == {200}
+    status = wait_for("the site", lambda: administer("GET", f"proxysites/{domain}").get("status"))
     assert [host["name"] for host in status["hosts"]] == [slow]
 
 
@@ -227,19 +257,21 @@ def missing_leases(pool):
 
 
 @pytest.mark.group("slow")
-def test_a_crawler_with_more_work_than_its_exits_may_do_asks_for_more_exits(shop, two_exits):
+@each_engine
+def test_a_crawler_with_more_work_than_its_exits_may_do_asks_for_more_exits(shop, two_exits, library):
     limit = Bucket(rate=2, burst=2)
-    with limit.guarding(shop) as url, Crawler("requests", url, pool=two_exits):
+    with limit.guarding(shop) as url, endless_crawler(library, url, two_exits):
         wait_for("the site's limit", lambda: site_status(shop).get("limitedBy") == "SitePerExit")
         wait_for_pages(limit, 8)
         wait_for("the demand", lambda: missing_leases(two_exits) > 0)
         assert cooldowns(shop) == set()
 
 
-def test_a_crawler_at_the_ceiling_asks_for_no_more_exits(shop, two_exits):
+@each_engine
+def test_a_crawler_at_the_ceiling_asks_for_no_more_exits(shop, two_exits, library):
     limit = Limit()
     apply_site(shop, maxRequestsPerSecond=2)
-    with limit.guarding(shop) as url, Crawler("requests", url, pool=two_exits):
+    with limit.guarding(shop) as url, endless_crawler(library, url, two_exits):
         wait_for("the ceiling", lambda: site_status(shop).get("limitedBy") == "Ceiling")
         wait_for("the end of the demand", lambda: missing_leases(two_exits) == 0)
         for _ in range(6):

@@ -6,6 +6,7 @@ from contextlib import suppress
 from urllib.parse import urlsplit
 
 import pytest
+from crawling.rounds import Request, one_by_one, send
 from crawling.run import crawl, pages
 from crawling.system import cooldowns, pools, wait_for
 from crawling.web import PASSWORD, SECRETS, _copy
@@ -145,6 +146,49 @@ def test_idle_tunnels_make_room_at_a_limit_of_connections(library, vendor, shop)
     vendor.allow_one_connection()
     with client(library, "vendor") as fetch:
         assert [fetch(shop.https), fetch(shop.http)] == [200, 200]
+    assert 0 < vendor.refusals < MANY
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+def test_a_form_outlasts_refused_tunnels_and_arrives_once_in_node(vendor, shop, capfd):
+    vendor.refuse(USED_UP, CLOSE, USED_UP)
+    (result,) = send("fetch", "vendor", [[Request(f"{shop.https}/form", "order")]])
+    assert result.status == 200
+    assert [visit.body for visit in shop.visits] == [b"order"]
+    assert cooldowns(shop) == set()
+    log = capfd.readouterr().err
+    assert "407 TRAFFIC_EXHAUSTED (x-error-description: top up ***" in log
+    assert SECRETS[1] not in log
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+def test_the_exception_quotes_the_vendor_in_node(vendor, shop):
+    vendor.answer = lambda: USED_UP
+    (result,) = send("fetch", "vendor", [[shop.https]], wait=2)
+    assert result.status is None
+    assert "407 TRAFFIC_EXHAUSTED" in result.text
+    assert not any(secret in result.text for secret in SECRETS)
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+def test_a_form_is_not_sent_again_after_a_503_or_a_failed_tunnel_behind_its_redirect_in_node(vendor, shop):
+    answers = {b"busy": (503, {"Retry-After": "1"}, ""), b"order": (303, {"Location": shop.https}, "")}
+    shop.policy = lambda visit: answers.get(visit.body)
+    vendor.answer = lambda: USED_UP if len(shop.visits) == 2 and not vendor.refusals else None
+    forms = [Request(f"{shop.http}/form", body) for body in ("busy", "order")]
+    assert [result.status for result in send("fetch", "vendor", one_by_one(forms))] == [503, 200]
+    assert vendor.refusals == 1
+    assert [visit.body for visit in shop.visits if visit.body] == [b"busy", b"order"]
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+def test_idle_tunnels_make_room_at_a_limit_of_connections_in_node(vendor, shop):
+    vendor.allow_one_connection()
+    assert [result.status for result in send("fetch", "vendor", one_by_one([shop.https, shop.http]))] == [200, 200]
     assert 0 < vendor.refusals < MANY
 
 
