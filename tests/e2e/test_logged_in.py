@@ -46,8 +46,6 @@ class Mail:
             return self._log_in(visit)
         if not visit.path.startswith("/page/"):
             return (200, {}, "front") if visit.path == "/" else (404, {}, "missing")
-        if not visit.path.startswith("/page/"):
-            return 200, {}, "form"
         number = int(visit.path.rpartition("/")[2])
         link = f"/page/{number + 1}" if number < self.last_page else ""
         if not self._is_logged_in(visit):
