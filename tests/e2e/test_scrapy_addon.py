@@ -130,6 +130,7 @@ def test_nothing_is_sent_if_the_addon_cannot_be_imported(shop, tmp_path, command
 @pytest.mark.group("more-crawls")
 def test_a_spider_with_an_unknown_download_handler_does_not_start(shop, tmp_path):
     handlers = {"http": "crawling.spider.IgnoresProxy"}
-    crawl = run.crawl(tmp_path, [shop.http], exit_status=1, DOWNLOAD_HANDLERS=handlers)
+    with run.Run(tmp_path, [shop.http], exit_status=1, DOWNLOAD_HANDLERS=handlers) as crawl:
+        pass
     assert "add 'crawling.spider.IgnoresProxy' to CRAWL_LEASES_ALLOWED_HANDLERS" in crawl.log
     assert shop.visits == []
