@@ -10,7 +10,13 @@ use std::time::Duration;
 use lease_client::{BlockName, RateRefusal, ReportResult};
 
 use crate::destination::Destination;
+use crate::plan::CrawlOptions;
 use crate::retry::Kind;
+
+/// The longest time for which a page waits while its host or all proxies fail, which is also the default.
+pub(crate) const MAX_PATIENCE: Duration = Duration::from_mins(5);
+/// The least patience, because even a free proxy takes a moment to lease.
+pub(crate) const MIN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The report of a turn, the wish for the next one, or both.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +32,11 @@ pub(crate) struct TurnRequest {
     pub(crate) can_wait: bool,
     /// Whether the body of the reported page is still arriving.
     pub(crate) is_streaming: bool,
+    /// Whether it only says that the request of its turn has not ended yet.
+    pub(crate) is_running: bool,
+    pub(crate) crawl: Option<CrawlOptions>,
+    /// How long the page waits while its host or all proxies fail, if the client has chosen that.
+    pub(crate) patience: Option<Duration>,
     /// When the forwarder stops retrying a request of plain HTTP. It is `None` for a client that retries by itself.
     pub(crate) own_deadline: Option<Duration>,
 }
@@ -53,6 +64,9 @@ pub(crate) struct Response {
     pub(crate) is_last_attempt: bool,
     /// Whether its method is not idempotent.
     pub(crate) is_post: bool,
+    /// Whether the request has had a cookie or `Authorization`.
+    pub(crate) has_credentials: bool,
+    pub(crate) sets_cookie: bool,
     pub(crate) is_robots_txt: bool,
     pub(crate) is_bad_certificate: bool,
     /// Whether a program waits for this call, and has not said for how long.

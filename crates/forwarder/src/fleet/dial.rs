@@ -25,7 +25,7 @@ use super::shared::Fleet;
 use super::tunnel_comparison::KEPT_BAD_EXIT;
 use super::usage::{Caller, Usage, lease_has_ended};
 use crate::destination::Destination;
-use crate::plan::{self, RetryCause, RouteKey};
+use crate::plan::{self, CrawlOptions, RetryCause, RouteKey};
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 use crate::retry;
 
@@ -162,9 +162,13 @@ pub(crate) async fn connect<A: ConnectAttempt>(
     fleet: &Arc<Fleet>,
     mut caller: Caller,
     to: &Destination,
+    crawl: Option<&CrawlOptions>,
     attempt: &mut A,
 ) -> Result<(Usage, A::Output), ForwarderRefusal> {
-    let connection = plan::Connection::new(to, caller.port);
+    let connection = plan::Connection {
+        crawl,
+        ..plan::Connection::new(to, caller.port)
+    };
     // `pin` replaces the user name of a turn with the client's own, so it comes before the key is built.
     let pinned = pin(fleet, &mut caller, to)?;
     let key = caller.route_key(fleet, to);

@@ -8,12 +8,14 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use lease_client::BlockName;
 use parking_lot::Mutex;
 
 use crate::destination::Destination;
 use crate::retry::{Host, RETRY_DEADLINE};
+use crate::turn_request::MAX_PATIENCE;
 use crate::user::Selection;
 
 /// The number of hosts at which those without a page in progress are forgotten.
@@ -45,7 +47,7 @@ pub(super) enum Extent {
 /// The records of all hosts, and what the hosts have shown together.
 #[derive(Default)]
 pub(super) struct Hosts {
-    records: HashMap<(Selection, String), SharedHost>,
+    records: HashMap<(Selection, String, Duration), SharedHost>,
     /// The hosts that were given up without having served a page, each with the time. The oldest comes first.
     given_up: VecDeque<(String, f64)>,
     /// For each proxy, the start of its latest successful request to any host.
@@ -56,20 +58,27 @@ pub(super) struct Hosts {
 
 impl Hosts {
     /// Returns the record of an origin, which is created if there is none. All sessions of a pool share that record, so
-    /// that an outage has to be discovered only once.
-    pub(super) fn find(&mut self, selection: &Selection, to: &Destination) -> SharedHost {
+    /// that an outage has to be discovered only once. Clients with another `patience` have another record, because its
+    /// circuit breaker gives the host up for all pages.
+    pub(super) fn find(
+        &mut self,
+        selection: &Selection,
+        to: &Destination,
+        patience: Option<Duration>,
+    ) -> SharedHost {
+        let patience = patience.unwrap_or(MAX_PATIENCE);
         let without_session = Selection {
             session: None,
             site: None,
             ..selection.clone()
         };
-        let key = (without_session, to.origin());
+        let key = (without_session, to.origin(), patience);
         if self.records.len() >= MAX_HOSTS && !self.records.contains_key(&key) {
             self.records.retain(|_, it| Arc::strong_count(it) > 1);
         }
         let record = self.records.entry(key).or_insert_with(|| {
             Arc::new(Mutex::new(HostRecord {
-                rule: Host::new(RETRY_DEADLINE),
+                rule: Host::new(patience.as_secs_f64()),
                 next_report: 0.0,
                 proxy_failed_at: f64::NEG_INFINITY,
             }))

@@ -22,7 +22,9 @@
 //! | [`tunnel_comparison`] | moves a session whose exit opens no tunnel |
 //! | [`usage`] | a connection's hold on its exit, and its counts |
 //! | [`admission`] | gives a connection its exit |
+//! | [`retry_after`] | reads how long a site asks to wait |
 //! | [`pace`] | lets a connection wait for its turn, and pauses exits |
+//! | [`plain_login`] | keeps the exit of a login over plain HTTP |
 //! | [`dial`] | connects, assigns the blame for a failure, and tries another exit |
 //! | [`report`](mod@report) | reports bans |
 //! | [`turns`] | guides a client that reports every response through the attempts at a page |
@@ -38,7 +40,9 @@ mod hosts;
 mod leases;
 mod limits;
 mod pace;
+mod plain_login;
 mod report;
+mod retry_after;
 mod shared;
 mod task;
 mod tunnel_comparison;
@@ -49,8 +53,9 @@ mod waiters;
 
 pub(crate) use self::dial::{ConnectAttempt, ConnectError, Tunnel, connect, dial_proxy};
 pub(crate) use self::exit::{EXIT_HEADER, EXIT_IP_HEADER, Exit, MOVED_HEADER};
-pub(crate) use self::pace::read_retry_after;
+pub(crate) use self::plain_login::PlainLogin;
 pub(crate) use self::report::{Report, report};
+pub(crate) use self::retry_after::read_retry_after;
 pub(crate) use self::shared::Fleet;
 pub(crate) use self::task::run;
 pub(crate) use self::turns::{AfterFirstAttempt, OwnTurns, next_turn};

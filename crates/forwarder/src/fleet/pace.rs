@@ -9,13 +9,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderMap, StatusCode, header};
-use jiff::Timestamp;
-use jiff::fmt::rfc2822::DateTimeParser;
+use http::{HeaderMap, StatusCode};
 use lease_client::{Pacer, RateRefusal, ReportResult, Turn};
 use tracing::debug;
 
 use super::admission::choose_exit;
+use super::retry_after::read_retry_after;
 use super::shared::Fleet;
 use super::usage::Usage;
 use crate::plan::{Connection, RetryCause, RouteKey};
@@ -24,8 +23,8 @@ use crate::turn_request::result_of;
 
 /// The shortest time for which a connection waits for its turn, also with `--wait=0`.
 pub(super) const MIN_WAIT: Duration = Duration::from_secs(10);
-/// The longest wait of a client that asks `/turn` before each request, both for its turn and for proxies that have failed.
-pub(super) const PAGE_PATIENCE: Duration = Duration::from_mins(5);
+/// The longest wait for a turn of a client that asks `/turn` before each request.
+const PAGE_PATIENCE: Duration = Duration::from_mins(5);
 /// How often a connection that waits for its turn looks for an exit whose turn comes sooner.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -55,11 +54,21 @@ pub(super) async fn take_turn(
             fleet.publish_pace(usage.visit.lease, pacer);
             waited?
         };
-        if usage.turn.is_some() {
+        if usage.turn.is_some() && !has_login_elsewhere(&usage, connection) {
             return Ok(usage);
         }
         connection.retry.get_or_insert(RetryCause::ProxyUnsuitable);
     }
+}
+
+/// Whether the connection's crawl has logged in through another exit while the connection has waited.
+fn has_login_elsewhere(usage: &Usage, connection: Connection<'_>) -> bool {
+    if connection.crawl.is_none() {
+        return false;
+    }
+    let now = usage.fleet.clock.elapsed();
+    let state = &usage.fleet.table.lock().state;
+    state.has_login_elsewhere(&usage.visit, connection, now)
 }
 
 /// The longest time for which a connection waits for its turn.
@@ -173,45 +182,6 @@ impl Usage {
             },
             (Some(pacer), None) => pacer.record_uncounted_requests(),
             (None, _) => {},
-        }
-    }
-}
-
-/// Returns the seconds that a response asks to wait. `Retry-After` is a number of seconds or a date. A date is compared
-/// with the site's own clock if it has sent that.
-pub(crate) fn read_retry_after(fields: &HeaderMap, now: Timestamp) -> Option<u32> {
-    let text = |name| Some(fields.get(name)?.to_str().ok()?.trim());
-    let date = |text| DateTimeParser::new().parse_timestamp(text).ok();
-    let value = text(header::RETRY_AFTER)?;
-    if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Some(value.parse().unwrap_or(u32::MAX));
-    }
-    let sent_at = text(header::DATE).and_then(date).unwrap_or(now);
-    let seconds = date(value)?.duration_since(sent_at).as_secs().max(0);
-    Some(seconds.try_into().unwrap_or(u32::MAX))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn retry_after_is_a_number_or_a_date() {
-        let now = "2026-03-02T10:15:00Z".parse().unwrap();
-        let site_time = "Mon, 02 Mar 2026 10:15:20 GMT";
-        for (value, date, seconds) in [
-            ("7", None, Some(7)),
-            ("99999999999", None, Some(u32::MAX)),
-            ("Mon, 02 Mar 2026 10:15:30 GMT", None, Some(30)),
-            ("Mon, 02 Mar 2026 10:15:30 GMT", Some(site_time), Some(10)),
-            ("Mon, 02 Mar 2026 10:14:00 GMT", None, Some(0)),
-            ("-1", None, None),
-            ("", None, None),
-        ] {
-            let mut fields = HeaderMap::new();
-            fields.insert(header::RETRY_AFTER, value.parse().unwrap());
-            fields.extend(date.map(|date: &str| (header::DATE, date.parse().unwrap())));
-            assert_eq!(read_retry_after(&fields, now), seconds, "{value}");
         }
     }
 }

@@ -32,6 +32,14 @@ pub(super) type Reply = Result<Admission, ForwarderRefusal>;
 /// Sends the answer to a client that waits for its next turn at a page. If this is dropped, the page needs no further turn.
 pub(super) type TurnReply = oneshot::Sender<Result<Value, ForwarderRefusal>>;
 
+/// A turn whose report has not come yet.
+pub(super) struct OpenTurn {
+    /// Where the report goes.
+    pub(super) page: oneshot::Sender<(TurnRequest, TurnReply)>,
+    /// Whether the client has said that its request is still running, since this was last reset.
+    pub(super) is_running: bool,
+}
+
 /// The settings, API clients, leases and records of one forwarder.
 pub(crate) struct Fleet {
     pub(crate) config: Config,
@@ -58,8 +66,8 @@ pub(super) struct Table {
     pub(super) exits: HashMap<LeaseId, Arc<Exit>>,
     /// Where the answer to each waiting connection goes.
     pub(super) replies: HashMap<ConnectionId, oneshot::Sender<Reply>>,
-    /// Where the report of each open turn goes, by its ID.
-    pub(super) turns: HashMap<String, oneshot::Sender<(TurnRequest, TurnReply)>>,
+    /// The open turns, by their IDs.
+    pub(super) turns: HashMap<String, OpenTurn>,
     /// When a page of each host last came through each pool. Only turns with fallback pools are recorded.
     pub(super) last_pages: HashMap<(String, Target), Duration>,
     /// The task that creates the lease of each request. If it is dropped, the lease is deleted.

@@ -16,13 +16,15 @@ use url::Url;
 use crate::blocks::is_challenge;
 use crate::destination::{CONTROL_HOST, Destination};
 use crate::fleet::Report;
+use crate::plan::CrawlOptions;
 use crate::refusal::{ForwarderRefusal, RefusalKind};
-use crate::turn_request::{Response, TurnRequest, result_of};
+use crate::turn_request::{MAX_PATIENCE, MIN_PATIENCE, Response, TurnRequest, result_of};
 use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
+const MAX_CRAWL_CHARS: usize = 64;
 const UNKNOWN_REPORT_FIELD: &str = "unknown field: /report has result, block, target, exit, port, httpStatus and retryAfterSeconds";
-const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, frontPage, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop, wait and stream";
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, frontPage, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop, wait, stream, running, crawl, rotate, requestsPerProxy, patience, credentials and setsCookie";
 
 /// The two paths whose requests become a [`Report`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -154,6 +156,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
     let response = &mut request.response;
     let mut seen_names = Vec::new();
     let mut challenge = None;
+    let mut crawl = CrawlOptions::default();
     for (name, value) in fields(query, body)? {
         let flag = || {
             value
@@ -192,11 +195,25 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "wait" => request.can_wait = flag()?,
             "stream" => request.is_streaming = flag()?,
             "browser" => response.is_of_browser = flag()?,
+            "running" => request.is_running = flag()?,
+            "crawl" => crawl.name = parse_crawl(&value)?.into(),
+            "rotate" => crawl.rotates = flag()?,
+            "requestsPerProxy" => crawl.requests_per_proxy = Some(parse_places(&value)?),
+            "patience" => request.patience = Some(parse_patience(&value)?),
+            "credentials" => response.has_credentials = flag()?,
+            "setsCookie" => response.sets_cookie = flag()?,
             _ => return Err(UNKNOWN_TURN_FIELD.into()),
         }
         seen_names.push(name);
     }
     complete_response(response, challenge)?;
+    // In a report, the field describes the reported request, and not the next one.
+    crawl.has_credentials = response.has_credentials && response.result.is_none();
+    if !crawl.name.is_empty() {
+        request.crawl = Some(crawl);
+    } else if crawl.requests_per_proxy.is_some() {
+        return Err("requestsPerProxy needs a name in crawl".to_owned());
+    }
     check_turn(&request)?;
     Ok(request)
 }
@@ -246,6 +263,9 @@ fn check_turn(request: &TurnRequest) -> Result<(), &'static str> {
             "ask for a turn with target=HOST, and report its response with the id= of the answer",
         );
     }
+    if request.is_running && (has_target || request.response.result.is_some()) {
+        return Err("running keeps a turn open: leave out target, httpStatus and result");
+    }
     if request.is_streaming && has_target {
         return Err("stream ends a page: leave out target, and ask for the next turn separately");
     }
@@ -254,6 +274,25 @@ fn check_turn(request: &TurnRequest) -> Result<(), &'static str> {
         return Err("redirect needs the httpStatus of the redirect, and its host in target");
     }
     Ok(())
+}
+
+fn parse_crawl(text: &str) -> Result<&str, String> {
+    if !(1..=MAX_CRAWL_CHARS).contains(&text.chars().count()) {
+        return Err(format!("crawl must have 1 to {MAX_CRAWL_CHARS} characters"));
+    }
+    Ok(text)
+}
+
+fn parse_places(text: &str) -> Result<usize, &'static str> {
+    let places = text.parse().ok().filter(|places| *places > 0);
+    places.ok_or("requestsPerProxy must be a whole number above 0")
+}
+
+fn parse_patience(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.parse().ok().filter(|seconds: &f64| *seconds >= 0.0);
+    let seconds = seconds.ok_or("patience must be a number of seconds")?;
+    let patience = Duration::try_from_secs_f64(seconds).unwrap_or(MAX_PATIENCE);
+    Ok(patience.clamp(MIN_PATIENCE, MAX_PATIENCE))
 }
 
 fn parse_block(text: &str) -> Result<BlockName, String> {
@@ -342,6 +381,11 @@ mod tests {
                 "its host in target",
             ),
             ("id=1&exit=a", "unknown field"),
+            ("id=1&running=true&httpStatus=200", "keeps a turn open"),
+            ("target=a.example&crawl=", "1 to 64 characters"),
+            ("target=a.example&requestsPerProxy=2", "needs a name"),
+            ("id=1&crawl=a&requestsPerProxy=0", "above 0"),
+            ("target=a.example&patience=NaN", "number of seconds"),
             ("id=1&stream=true&target=a.example", "leave out target"),
             ("target=a.example:0", "a port from 1"),
             ("id=1&httpStatus=200&block=a%0Ab", "block must be a name"),

@@ -11,6 +11,8 @@ pub(crate) mod metrics;
 mod plain;
 mod proxy_answer;
 mod read_ahead;
+#[cfg(test)]
+mod response_cases;
 mod socks5;
 mod upload;
 mod upstream;
@@ -238,7 +240,7 @@ impl Client {
         selection: Selection,
         to: &Destination,
     ) -> Result<(Usage, Connection), ForwarderRefusal> {
-        fleet::connect(&self.fleet, self.caller(selection), to, &mut Tunnel).await
+        fleet::connect(&self.fleet, self.caller(selection), to, None, &mut Tunnel).await
     }
 
     fn caller(&self, selection: Selection) -> Caller {

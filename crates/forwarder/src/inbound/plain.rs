@@ -30,7 +30,8 @@ use super::{Client, control, headers, run_tunnel};
 use crate::block_table::MAX_BODY_BYTES;
 use crate::blocks::{BLOCK_HEADER, is_challenge};
 use crate::destination::Destination;
-use crate::fleet::{self, AfterFirstAttempt, OwnTurns, Usage, read_retry_after};
+use crate::fleet::{self, AfterFirstAttempt, OwnTurns, PlainLogin, Usage, read_retry_after};
+use crate::plan::CrawlOptions;
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 use crate::relay::Stream;
 use crate::turn_request::{self, result_of};
@@ -317,9 +318,19 @@ impl Requests<'_> {
         sent: usize,
         mut turns: Option<&mut OwnTurns>,
     ) -> Result<ExitResponse, NoSiteResponse> {
-        let mut first = self.send(selection, to, forwarding).await;
+        let fleet = &self.client.fleet;
+        let is_post = forwarding.is_post();
+        let login = PlainLogin::new(fleet, &selection, is_post, forwarding.has_login());
+        let crawl = login.as_ref().map(|it| &it.crawl);
+        let mut first = self.send(selection, to, crawl, forwarding).await;
         // `report` describes the latest attempt. Each call of `retry` below passes it on to `turns`.
         let mut report = self.describe(&first);
+        if let (Some(login), Ok(answer)) = (&login, &first)
+            && report.result == Some(ReportResult::Ok)
+        {
+            let sets_cookie = answer.response.headers().contains_key(header::SET_COOKIE);
+            login.record_success(&answer.usage, sets_cookie);
+        }
         let may_be_of_site = match &first {
             Ok(_) => true,
             Err(failure) => failure.may_be_cut(),
@@ -346,7 +357,7 @@ impl Requests<'_> {
         if let AfterFirstAttempt::TestWithoutLogin(same_exit) = next {
             // Only the result of this test is reported. The client never gets its response.
             let mut anonymous = forwarding.without_login();
-            let tested = Box::pin(self.send(same_exit, to, &mut anonymous)).await;
+            let tested = Box::pin(self.send(same_exit, to, None, &mut anonymous)).await;
             report = self.describe(&tested);
             if let Ok(mut answer) = tested {
                 answer.count_head(sent);
@@ -356,14 +367,18 @@ impl Requests<'_> {
         // `kept` is the result that the client gets, unless a retry does better.
         let mut kept = first;
         while let Some(next_exit) = turns.retry(report).await {
-            self.client.fleet.monitor.count_retry();
-            let retried = self.send(next_exit, to, forwarding).await;
+            fleet.monitor.count_retry();
+            let retried = self.send(next_exit, to, None, forwarding).await;
             report = self.describe(&retried);
             let Ok(mut answer) = retried else {
                 continue;
             };
             answer.count_head(sent);
-            let is_better = kept.is_err() || report.result == Some(ReportResult::Ok);
+            let has_worked = report.result == Some(ReportResult::Ok);
+            if has_worked && let Some(login) = &login {
+                login.follow_retry(&answer.usage);
+            }
+            let is_better = kept.is_err() || has_worked;
             if !is_better {
                 answer.discard();
                 continue;
@@ -380,11 +395,12 @@ impl Requests<'_> {
         &self,
         selection: Selection,
         to: &Destination,
+        crawl: Option<&CrawlOptions>,
         forwarding: &mut Forwarding,
     ) -> Result<ExitResponse, NoSiteResponse> {
         let fleet = &self.client.fleet;
         let caller = self.client.caller(selection);
-        let (usage, outcome) = fleet::connect(fleet, caller, to, forwarding).await?;
+        let (usage, outcome) = fleet::connect(fleet, caller, to, crawl, forwarding).await?;
         let ForwardingOutcome::Response(response) = outcome else {
             return Err(NoSiteResponse::Stale);
         };

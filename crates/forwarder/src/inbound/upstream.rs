@@ -104,6 +104,10 @@ impl Forwarding {
         !self.has_body && self.head.method.is_safe()
     }
 
+    pub(super) fn is_post(&self) -> bool {
+        self.head.method == http::Method::POST
+    }
+
     pub(super) fn has_login(&self) -> bool {
         let headers = &self.head.headers;
         LOGIN_HEADERS.iter().any(|name| headers.contains_key(name))

@@ -62,6 +62,7 @@ impl State {
             backoff: request.backoff,
             replaces: request.replaces,
             has_worked: false,
+            has_last_turn_failed: false,
             times: StayTimes::default(),
             had_single_attempt: false,
             refused_at: None,
@@ -317,6 +318,9 @@ impl State {
         for route in self.routes.values_mut() {
             route.leases.retain(|other| *other != id);
             route.borrowed.retain(|other| *other != id);
+            for crawl in route.crawls.values_mut() {
+                crawl.login.leave(id);
+            }
         }
         self.leases.remove(&id)
     }

@@ -20,6 +20,8 @@ use crate::destination::Destination;
 const GROWTH_TIME: Duration = Duration::from_secs(1);
 /// The longer wait that a retry accepts in order to avoid one doubt about an exit (see [`count_doubts`]).
 const RETRY_PATIENCE: Duration = Duration::from_secs(5);
+/// The wait that is expected for a place on a lease.
+const PLACE_WAIT: Duration = Duration::from_secs(1);
 /// The doubts about a lease that backs off. They put it after all leases that work, even if those have been tried.
 const DOUBTS_OF_BACKOFF: u32 = 5;
 /// The time after a refusal in which other exits are preferred, until the retry has shown whether the exit was at fault.
@@ -89,14 +91,18 @@ pub(super) struct Choice<'a> {
     pub(super) id: LeaseId,
     pub(super) lease: &'a Lease,
     pub(super) fitness: Fitness,
+    /// Whether the connection's crawl may send a further request through it.
+    pub(super) has_place: bool,
 }
 
 /// Orders the leases for a connection. The least one is the best, and an earlier field counts before all later ones.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     fitness: Fitness,
-    /// The wait for a turn, and [`RETRY_PATIENCE`] for each doubt about the exit.
+    /// The wait for a place and a turn, and [`RETRY_PATIENCE`] for each doubt about the exit.
     wait: Duration,
+    /// Whether another crawl keeps it, and so has no other lease.
+    is_kept: bool,
     /// Whether its exit has just been refused.
     is_in_doubt: bool,
     /// Whether it is the main lease of a route that does not spread, which comes after a detour for the site.
@@ -137,20 +143,53 @@ pub(super) fn choose_for_retry<'a>(
     connection: Connection<'_>,
     now: Duration,
 ) -> Option<Choice<'a>> {
-    let own = state.leases_in(&route.leases).filter_map(|(id, lease)| {
-        let fitness = compute_fitness_for(route, lease, connection, now)?;
-        Some(Choice { id, lease, fitness })
-    });
-    let borrowed = state.leases_in(&route.borrowed).filter_map(|(id, lease)| {
-        let fitness = compute_fitness_for(route, lease, connection, now)?.max(Fitness::Borrowed);
-        Some(Choice { id, lease, fitness })
-    });
+    if let Some(kept) = choose_kept(state, route, connection, now) {
+        return Some(kept);
+    }
+    let choice_of = |(id, lease): (LeaseId, &'a Lease), at_best: Fitness| {
+        Some(Choice {
+            id,
+            lease,
+            fitness: compute_fitness_for(route, lease, connection, now)?.max(at_best),
+            has_place: route.has_place(id, lease, connection),
+        })
+    };
+    let own = state
+        .leases_in(&route.leases)
+        .filter_map(|lease| choice_of(lease, Fitness::Good));
+    let borrowed = state
+        .leases_in(&route.borrowed)
+        .filter_map(|lease| choice_of(lease, Fitness::Borrowed));
     let choices = own.chain(borrowed);
     if state.settings.spreads(&route.key) {
         choices.min_by_key(|choice| rank_for_spreading(state, route, choice, connection, now))
     } else {
         choices.min_by_key(rank_for_staying)
     }
+}
+
+/// Returns the lease that the crawl of a connection keeps, unless the connection cannot use it. The crawl stays even on a
+/// proxy that the server calls unhealthy, because all proxies of its vendor may be down for a moment.
+pub(super) fn choose_kept<'a>(
+    state: &'a State,
+    route: &Route,
+    connection: Connection<'_>,
+    now: Duration,
+) -> Option<Choice<'a>> {
+    let id = route.kept_lease_for(connection)?;
+    let (_, lease) = state.leases.get(&id)?;
+    let fitness = match compute_fitness(route, lease, connection.to, now)? {
+        Fitness::Offered => Fitness::Offered,
+        // A client of `/turn` compares exits before it moves, whereas no other client could leave a dead proxy.
+        Fitness::Avoided | Fitness::Failed if connection.tried.is_none() => return None,
+        _ => Fitness::Good,
+    };
+    Some(Choice {
+        id,
+        lease,
+        fitness,
+        has_place: route.has_place(id, lease, connection),
+    })
 }
 
 /// Like [`compute_fitness`], but it also keeps a connection that cannot be retried away from an exit that is on trial.
@@ -174,6 +213,7 @@ fn rank_for_staying(choice: &Choice<'_>) -> Rank {
     Rank {
         fitness: choice.fitness,
         wait: Duration::ZERO,
+        is_kept: false,
         is_in_doubt: false,
         is_main: !choice.lease.is_detour,
         load: 0,
@@ -189,15 +229,25 @@ fn rank_for_spreading(
     connection: Connection<'_>,
     now: Duration,
 ) -> Standing {
-    let Choice { id, lease, fitness } = *choice;
+    let Choice {
+        id,
+        lease,
+        fitness,
+        has_place,
+    } = *choice;
     if fitness.is_good() && connection.preferred_exit == Some(lease.exit.address()) {
         return Standing::Preferred;
     }
     let rotates = state.settings.rotates;
     let doubts = count_doubts(id, lease, connection.tried.unwrap_or_default(), now);
+    let mut wait = lease.wait_for_turn(connection.to, now);
+    if !has_place {
+        wait += PLACE_WAIT;
+    }
     let mut rank = Rank {
         fitness,
-        wait: lease.wait_for_turn(connection.to, now) + RETRY_PATIENCE * doubts,
+        wait: wait + RETRY_PATIENCE * doubts,
+        is_kept: route.is_kept(id),
         is_in_doubt: lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME),
         is_main: false,
         load: if rotates { 0 } else { lease.open_connections },
@@ -268,7 +318,16 @@ pub(super) fn is_held_back(state: &State, route: &Route, now: Duration) -> bool 
     // Every healthy lease has to wait because of a limit on its own exit, and at least one has a queue of connections.
     route.is_paced
         && paces().all(|pace| now < pace.next_turn && !pace.is_shared_by_exits)
-        && paces().any(|pace| now + pace.interval < pace.next_turn)
+        && (lacks_places(state, route) || paces().any(|pace| now + pace.interval < pace.next_turn))
+}
+
+/// Whether a turn that may use any lease of its route waits for a place. It is then in the queue of no lease.
+pub(super) fn lacks_places(state: &State, route: &Route) -> bool {
+    state.waiting_in(route.id).any(|waiting| {
+        let connection = waiting.connection();
+        let is_full = |(id, lease)| !route.has_place(id, lease, connection);
+        route.kept_lease_for(connection).is_none() && state.leases_in(&route.leases).any(is_full)
+    })
 }
 
 /// How many leases a route needs for a new connection and its present ones. A lease that waits for its next turn is in use.

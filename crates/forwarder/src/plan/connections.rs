@@ -12,7 +12,8 @@ use crawl_api::target;
 
 use super::action::Action;
 use super::choice::{
-    Choice, Fitness, choose_for_retry, compute_fitness, expects_spare_lease, lacks_untried_exit,
+    Choice, Fitness, choose_for_retry, choose_kept, compute_fitness, expects_spare_lease,
+    lacks_untried_exit,
 };
 use super::lease::Lease;
 use super::request::{Purpose, Request, RetryCause, Step, WaitingConnection};
@@ -83,6 +84,32 @@ fn judge(
     let Some(best) = choose_for_retry(state, route, connection.connection(), now) else {
         return judge_without_lease(state, route, to, waited, now);
     };
+    let is_kept = choose_kept(state, route, connection.connection(), now).is_some();
+    let verdict = if is_kept && best.fitness.is_good() {
+        ConnectionVerdict::Serve
+    } else {
+        judge_with_lease(state, route, connection, best, now)
+    };
+    match verdict {
+        ConnectionVerdict::Serve | ConnectionVerdict::ServeAlone if !best.has_place => {
+            ConnectionVerdict::Wait
+        },
+        // It may take the last place.
+        ConnectionVerdict::Serve if connection.crawl.is_some() => ConnectionVerdict::ServeAlone,
+        verdict => verdict,
+    }
+}
+
+/// Decides whether a connection takes the best lease of its route, or tries to get a better one.
+fn judge_with_lease(
+    state: &State,
+    route: &Route,
+    connection: &WaitingConnection,
+    best: Choice<'_>,
+    now: Duration,
+) -> ConnectionVerdict {
+    let to = &connection.to;
+    let waited = now.saturating_sub(connection.since);
     // If the connection's page has failed through all leases, it waits a little for one that it has not tried.
     let tried = connection.tried.as_deref().unwrap_or_default();
     let needs_untried = waited < SHORT_WAIT && lacks_untried_exit(state, route, tried);

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::choice::{
-    choose_for_retry, count_present_need, expects_spare_lease, is_growth_due, lacks_untried_exit,
+    choose_for_retry, choose_kept, count_present_need, expects_spare_lease, is_growth_due,
+    lacks_untried_exit,
 };
 use super::lease::{ExitIdentity, LeaseId};
 use super::request::{Connection, ConnectionId, WaitingConnection};
@@ -76,7 +77,10 @@ impl State {
             });
         }
         self.log_wait(route_id, connection, now);
-        let id = ConnectionId(self.next_number());
+        let id = ConnectionId {
+            is_new_page: connection.tried.is_none_or(<[LeaseId]>::is_empty),
+            number: self.next_number(),
+        };
         let waiting = WaitingConnection {
             to: connection.to.clone(),
             client_port: connection.client_port,
@@ -84,6 +88,7 @@ impl State {
             tried: connection.tried.map(<[LeaseId]>::to_vec),
             preferred_exit: connection.preferred_exit.map(str::to_owned),
             can_retry: connection.can_retry,
+            crawl: connection.crawl.cloned(),
             since: now,
         };
         self.waiting.insert((route_id, id), waiting);
@@ -99,8 +104,21 @@ impl State {
     ) -> Option<ReadyLease> {
         let route = self.routes.get(&route_id)?;
         let choice = choose_for_retry(self, route, connection, now)?;
+        // A place that has just become free belongs to the request that has waited for it.
+        let has_queue = connection
+            .crawl
+            .is_some_and(|crawl| self.is_crawl_waiting(route_id, crawl));
+        if !choice.fitness.is_good() || !choice.has_place || has_queue {
+            return None;
+        }
+        if choose_kept(self, route, connection, now).is_some() {
+            return Some(ReadyLease {
+                id: choice.id,
+                route_grows: false,
+            });
+        }
         let tried = connection.tried.unwrap_or_default();
-        if !choice.fitness.is_good() || lacks_untried_exit(self, route, tried) {
+        if lacks_untried_exit(self, route, tried) {
             return None;
         }
         // Without rotation, the second connection to a site does not wait for the second lease. Many sites get no third.
@@ -125,6 +143,9 @@ impl State {
 
     /// Counts a new connection for its route, and records how many leases the route needs now.
     fn count_arrival(&mut self, route_id: RouteId, connection: Connection<'_>, now: Duration) {
+        if let Some(crawl) = connection.crawl {
+            self.note_crawl(route_id, crawl, now);
+        }
         let route = self.routes.get(&route_id);
         let need = route.map_or(0, |route| count_present_need(self, route, now));
         let Some(route) = self.routes.get_mut(&route_id) else {
@@ -146,9 +167,13 @@ impl State {
             route.total_connections += 1;
         }
         route.used_at = now;
-        let tried = connection.tried.unwrap_or_default();
-        // A retry needs one lease more than its page has tried.
-        route.record_need(need.max(tried.len() + 1), now);
+        if route.kept_lease_for(connection).is_some() {
+            route.record_need(1, now);
+        } else {
+            let tried = connection.tried.unwrap_or_default();
+            // A retry needs one lease more than its page has tried.
+            route.record_need(need.max(tried.len() + 1), now);
+        }
     }
 
     fn find_or_add_route(
@@ -204,7 +229,11 @@ impl State {
                 route.session_exit = Some(Arc::clone(&lease.exit));
             }
         }
-        let visit = record_visit(route, lease_id, &lease.exit, to, now);
+        if let Some(options) = connection.crawl {
+            let crawl = route.crawls.entry(Arc::clone(&options.name)).or_default();
+            crawl.take_place(lease_id);
+        }
+        let visit = record_visit(route, lease_id, &lease.exit, connection, now);
         self.client_ports
             .insert(connection.client_port, Arc::clone(&visit));
         Some(Admission {
@@ -228,13 +257,18 @@ impl State {
             record.open_connections -= 1;
             record.ended_at = now;
         }
+        if let Some(crawl) = self.crawl_mut(visit) {
+            crawl.free_place(visit.lease, now);
+        }
+        let is_place_awaited =
+            visit.crawl.is_some() && self.waiting_in(visit.route).next().is_some();
         let Some(lease) = self.lease_mut(visit.lease) else {
             return false;
         };
         lease.open_connections -= 1;
         lease.used_at = now;
         let may_leave = lease.is_retired || lease.paused_at.is_some() || lease.is_emptying();
-        lease.open_connections == 0 && (may_leave || lease.pace.is_some())
+        is_place_awaited || (lease.open_connections == 0 && (may_leave || lease.pace.is_some()))
     }
 
     /// Records that a proxy has failed. New connections then avoid its lease, and new leases avoid the proxy.
@@ -304,19 +338,20 @@ fn find_left_exit(
     Some(Arc::clone(earlier))
 }
 
-/// Counts a connection for the visit of this lease and site, which is created if need be, and makes that the route's latest
+/// Counts a connection for the visit of this lease, site and crawl, which is created if need be, and makes that the route's latest
 /// visit.
 fn record_visit(
     route: &mut Route,
     lease: LeaseId,
     exit: &Arc<ExitIdentity>,
-    to: &Destination,
+    connection: Connection<'_>,
     now: Duration,
 ) -> Arc<Visit> {
-    let position = route
-        .visits
-        .iter()
-        .position(|record| record.visit.lease == lease && record.visit.to.domain == to.domain);
+    let to = connection.to;
+    let crawl = connection.crawl.map(|it| &it.name);
+    let position = route.visits.iter().position(|VisitRecord { visit, .. }| {
+        visit.lease == lease && visit.to.domain == to.domain && visit.crawl.as_ref() == crawl
+    });
     let existing = position.and_then(|index| route.visits.remove(index));
     let mut record = existing.unwrap_or_else(|| VisitRecord {
         visit: Arc::new(Visit {
@@ -326,6 +361,7 @@ fn record_visit(
             lease,
             exit: Arc::clone(exit),
             to: to.clone(),
+            crawl: crawl.cloned(),
         }),
         open_connections: 0,
         began_at: now,

@@ -185,6 +185,7 @@ impl State {
         let tried = connection.tried.unwrap_or_default();
         let why = match best {
             None => "no lease may carry it yet",
+            Some(best) if !best.has_place => "its crawl has enough requests on this lease",
             Some(_) if lacks_untried_exit(self, route, tried) => {
                 "its page has failed through all leases"
             },

@@ -102,6 +102,9 @@ pub(crate) enum Bottleneck {
     LeaseApi,
     LeasesPerSite,
     LeasesPerTarget,
+    RequestsPerProxy,
+    /// The crawl keeps one exit for its login.
+    Login,
 }
 
 pub(super) struct Lease {
@@ -127,6 +130,8 @@ pub(super) struct Lease {
     pub(super) replaces: Option<LeaseId>,
     /// Whether a client of `/turn` has loaded a page through it.
     pub(super) has_worked: bool,
+    /// Whether the last request that such a client has reported has failed.
+    pub(super) has_last_turn_failed: bool,
     /// How long its pages have taken.
     pub(super) times: StayTimes,
     /// Whether it has carried a turn that could not have been repeated through another exit.
@@ -158,6 +163,11 @@ impl Lease {
     /// Whether nothing is wrong with the lease or its proxy.
     pub(super) fn is_healthy(&self) -> bool {
         !(self.is_retired || self.has_failed || self.status.is_draining)
+    }
+
+    /// Whether a page has come through it, and its last request has succeeded.
+    pub(super) fn is_working(&self) -> bool {
+        self.has_worked && !self.has_last_turn_failed && !self.is_refused()
     }
 
     /// Whether the site has refused a request, and none has worked since.

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`speed`] | which exits are slow |
 //! | [`lease`], [`route`], [`request`], [`state`] | the data |
+//! | [`login`], [`crawl`] | which lease a client keeps for its login, and how many requests it sends through each |
 //! | [`choice`] | which lease is the best one for a connection |
 //! | [`action`] | what a plan can ask for |
 //! | [`explain`] | writes the debug log |
@@ -31,11 +32,13 @@ mod action;
 mod answers;
 mod choice;
 mod connections;
+mod crawl;
 mod events;
 mod explain;
 mod lease;
 mod limits;
 mod line;
+mod login;
 mod order;
 mod other_clients;
 mod pace;
@@ -54,8 +57,10 @@ mod state;
 mod upkeep;
 
 pub(crate) use self::action::Offer;
+pub(crate) use self::crawl::{CrawlOptions, Keeping};
 pub(crate) use self::events::{Admission, Arrival};
 pub(crate) use self::lease::{Bottleneck, ExitIdentity, ExitStatus, LeaseId, SiteCooldown};
+pub(crate) use self::login::LoginSigns;
 pub(crate) use self::order::LeaseOrder;
 pub(crate) use self::other_clients::Demand;
 pub(crate) use self::pace::Obstacle;

@@ -13,11 +13,12 @@ use std::time::Duration;
 use crawl_api::pace::MAX_PAUSE;
 use lease_client::Outlook;
 
-use super::choice::{choose_for_retry, compute_fitness};
+use super::choice::{choose_for_retry, choose_kept, compute_fitness};
 use super::lease::{Bottleneck, ExitIdentity, LeaseId};
+use super::login::Login;
 use super::request::Connection;
 use super::room::is_for_release;
-use super::route::{RouteKey, Visit};
+use super::route::{RouteId, RouteKey, Visit};
 use super::state::State;
 use crate::destination::Destination;
 use crate::refusal::ForwarderRefusal;
@@ -68,17 +69,45 @@ impl State {
         (pause < MAX_PAUSE).then(|| Obstacle::Pause(pause, Arc::clone(&best.lease.exit)))
     }
 
+    /// Notes for the client's log that a connection which has waited has got the last place on a lease that works.
+    pub(super) fn note_wait_for_place(
+        &mut self,
+        route: RouteId,
+        id: LeaseId,
+        connection: Connection<'_>,
+    ) {
+        let Some((route, (_, lease))) = self.routes.get(&route).zip(self.leases.get_mut(&id))
+        else {
+            return;
+        };
+        // Under a pace, more places would only make the queue of the lease longer.
+        if lease.is_working() && lease.pace.is_none() && !route.has_place(id, lease, connection) {
+            lease.waited_for.get_or_insert(Bottleneck::RequestsPerProxy);
+        }
+    }
+
     /// Returns which of our own limits has held back the turn that begins on this lease. A limit that has delayed the
     /// grant is returned only once. After that, the only possible one is the number of leases that a site may have.
     pub(crate) fn take_bottleneck(
         &mut self,
-        id: LeaseId,
+        visit: &Visit,
         has_waited_for_pace: bool,
     ) -> Option<Bottleneck> {
-        let (route_id, lease) = self.leases.get_mut(&id)?;
+        let login = self.login_on(visit).map(Login::sends_credentials);
+        let (route_id, lease) = self.leases.get_mut(&visit.lease)?;
         let route = self.routes.get(route_id)?;
-        if let Some(bottleneck) = lease.waited_for.take() {
-            return Some(bottleneck);
+        let waited_for = lease.waited_for.take();
+        let is_held_by_exit =
+            has_waited_for_pace && lease.pace.is_some_and(|it| !it.is_shared_by_exits);
+        if let Some(sends_credentials) = login {
+            // A pause after a single refusal does not show that more exits would be faster.
+            let has_rate = lease.pace.is_some_and(|it| !it.interval.is_zero());
+            let has_waited =
+                (is_held_by_exit && has_rate) || waited_for == Some(Bottleneck::RequestsPerProxy);
+            return (sends_credentials && has_waited).then_some(Bottleneck::Login);
+        }
+        if waited_for.is_some() {
+            return waited_for;
         }
         let settings = &self.settings;
         // Only offers find the free exits for extra leases.
@@ -87,8 +116,6 @@ impl State {
         } else {
             settings.leases_without_extras()
         };
-        let is_held_by_exit =
-            has_waited_for_pace && lease.pace.is_some_and(|it| !it.is_shared_by_exits);
         let lacks_leases =
             is_held_by_exit && route.key.is_shared() && route.leases.len() >= most_leases;
         lacks_leases.then_some(Bottleneck::LeasesPerSite)
@@ -119,6 +146,18 @@ impl State {
         }
     }
 
+    /// Whether the crawl of a connection has begun to keep another lease than the one that the connection has got.
+    pub(crate) fn has_login_elsewhere(
+        &self,
+        visit: &Visit,
+        connection: Connection<'_>,
+        now: Duration,
+    ) -> bool {
+        let route = self.routes.get(&visit.route);
+        let kept = route.and_then(|route| choose_kept(self, route, connection, now));
+        kept.is_some_and(|it| it.id != visit.lease)
+    }
+
     /// Whether a connection that waits for its turn should ask for a lease again: because its exit may not be used any more,
     /// or because another exit has a turn before its own can have any.
     pub(crate) fn should_choose_again(
@@ -134,7 +173,9 @@ impl State {
         let Some((_, lease)) = self.leases.get(&visit.lease) else {
             return true;
         };
-        if compute_fitness(route, lease, to, now).is_none() {
+        if compute_fitness(route, lease, to, now).is_none()
+            || self.has_login_elsewhere(visit, connection, now)
+        {
             return true;
         }
         let stopped_until = lease.pace.map(|pace| pace.stopped_until);
@@ -143,6 +184,7 @@ impl State {
             && choose_for_retry(self, route, connection, now).is_some_and(|best| {
                 best.id != visit.lease
                     && best.fitness.is_good()
+                    && best.has_place
                     && best.lease.wait_for_turn(to, now) <= stopped_for
             })
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crawl_api::lease::ProxyLeaseSpec;
 use crawl_api::lease::denial::{EndedBy, LeaseDenial};
 
+use super::crawl::CrawlOptions;
 use super::lease::LeaseId;
 use super::route::{RequestId, RouteId};
 use crate::destination::Destination;
@@ -17,9 +18,25 @@ use crate::retry::LeaseBackoff;
 /// The time that the server may need to pass the slot of a released lease on.
 const HANDOVER_TIME: Duration = Duration::from_secs(1);
 
-/// Identifies a waiting connection. Older connections have smaller IDs.
+/// Identifies a waiting connection. Those with smaller IDs are served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct ConnectionId(pub(super) u64);
+pub(crate) struct ConnectionId {
+    /// The retry of a page comes before new pages, because it may show that an exit is at fault.
+    pub(super) is_new_page: bool,
+    /// Older connections have smaller numbers.
+    pub(super) number: u64,
+}
+
+impl ConnectionId {
+    pub(super) const MIN: Self = Self {
+        is_new_page: false,
+        number: 0,
+    };
+    pub(super) const MAX: Self = Self {
+        is_new_page: true,
+        number: u64::MAX,
+    };
+}
 
 /// Why a connection asks for an exit once more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +60,7 @@ pub(crate) struct Connection<'a> {
     pub(crate) preferred_exit: Option<&'a str>,
     /// Whether the client would send this request again. Only then may it test an exit that has recently failed.
     pub(crate) can_retry: bool,
+    pub(crate) crawl: Option<&'a CrawlOptions>,
 }
 
 impl<'a> Connection<'a> {
@@ -55,6 +73,7 @@ impl<'a> Connection<'a> {
             tried: None,
             preferred_exit: None,
             can_retry: false,
+            crawl: None,
         }
     }
 }
@@ -67,6 +86,7 @@ pub(super) struct WaitingConnection {
     pub(super) tried: Option<Vec<LeaseId>>,
     pub(super) preferred_exit: Option<String>,
     pub(super) can_retry: bool,
+    pub(super) crawl: Option<CrawlOptions>,
     pub(super) since: Duration,
 }
 
@@ -79,6 +99,7 @@ impl WaitingConnection {
             tried: self.tried.as_deref(),
             preferred_exit: self.preferred_exit.as_deref(),
             can_retry: self.can_retry,
+            crawl: self.crawl.as_ref(),
         }
     }
 }

@@ -23,6 +23,7 @@ impl State {
         let Some((route, lease)) = self.leases.get_mut(&id) else {
             return;
         };
+        lease.has_last_turn_failed = attempt.kind != Kind::Ok;
         if !can_retry {
             lease.had_single_attempt = true;
         }

@@ -65,6 +65,8 @@ enum Cost {
     BusyBorrower,
     IdleNeeded,
     BusyNeeded,
+    /// A crawl keeps it, and may lose its login.
+    IdleKept,
 }
 
 impl Cost {
@@ -72,7 +74,7 @@ impl Cost {
         match self {
             Self::IdleSpare | Self::BusySpare => "its site has another lease",
             Self::BusyBorrower => "its site can use the leases of other sites",
-            Self::IdleShared | Self::IdleNeeded => "it has no connection",
+            Self::IdleShared | Self::IdleNeeded | Self::IdleKept => "it has no connection",
             Self::BusyNeeded => "it is the waiter's turn",
         }
     }
@@ -197,7 +199,7 @@ pub(super) fn plan_room(state: &State, now: Duration) -> Vec<Action> {
         claimed.insert(id);
         let has_had_time = lease.paused_at.is_some_and(|at| now >= at + SPARE_PAUSE);
         match cost {
-            Cost::IdleSpare | Cost::IdleShared | Cost::IdleNeeded => {
+            Cost::IdleSpare | Cost::IdleShared | Cost::IdleNeeded | Cost::IdleKept => {
                 actions.push(Action::GiveWay(id, waiter.id, cost.describe()));
             },
             Cost::BusySpare | Cost::BusyBorrower if has_had_time => {
@@ -259,6 +261,10 @@ fn find_cheapest<'a>(
         !claimed.contains(id) && is_in_the_way(state, waiter, route, lease, now)
     });
     let costs = in_the_way.filter_map(|(id, route, lease)| {
+        if route.is_kept(id) {
+            let is_idle_enough = lease.idle_for(now)? >= min_idle_of_kept(state, waiter, route, id);
+            return is_idle_enough.then_some((id, lease, Cost::IdleKept));
+        }
         let alternative = find_alternative(state, id, route, claimed, now);
         let cost = compute_cost(state, waiter, route, lease, alternative, now)?;
         Some((id, lease, cost))
@@ -286,6 +292,21 @@ fn find_cheapest<'a>(
             granted_at: lease.granted_at,
         }
     })
+}
+
+/// Returns the time without connections after which a lease that a crawl keeps gives way to this waiter.
+fn min_idle_of_kept(state: &State, waiter: &Waiter<'_>, route: &Route, id: LeaseId) -> Duration {
+    let waiting_route = waiter.route.and_then(|id| state.routes.get(&id));
+    let Some(waiting_route) = waiting_route.filter(|_| waiter.is_needed_here) else {
+        return state.settings.release_after;
+    };
+    // A program should not wait for a lease that it holds idle itself.
+    let mut keepers = route.keepers_of(id);
+    if keepers.all(|name| waiting_route.crawls.contains_key(name)) {
+        MIN_IDLE
+    } else {
+        MIN_IDLE_FOR_OTHERS
+    }
 }
 
 /// Whether the waiter may get a proxy if this lease ends.
@@ -376,7 +397,7 @@ fn find_alternative(
     claimed: &BTreeSet<LeaseId>,
     now: Duration,
 ) -> Option<Alternative> {
-    if !state.settings.spreads(&route.key) {
+    if !state.settings.spreads(&route.key) || route.is_kept(id) {
         return None;
     }
     let stays = |other_id: LeaseId, other: &Lease| {

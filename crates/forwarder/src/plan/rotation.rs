@@ -18,6 +18,7 @@ use std::time::Duration;
 use crawl_api::rotation::{Rotation, RotationOutcome, RotationRequest};
 
 use super::action::{Action, Offer, Why};
+use super::choice::lacks_places;
 use super::lease::{Lease, LeaseId, OfferStep};
 use super::room::is_spare;
 use super::route::Route;
@@ -134,6 +135,10 @@ fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action>
         else {
             return None;
         };
+        if route.is_kept(id) {
+            // The login has come after the dry run.
+            return Some(Action::Stay(id, SHORTEST_STAY));
+        }
         if is_idle(route, lease, now) {
             let only_if_needed = only_if_needed || must_stay(lease);
             let offer = Offer {
@@ -176,8 +181,9 @@ fn needs_fresh_exits(state: &State, route: &Route, now: Duration) -> bool {
     let mut own_paces = leases()
         .filter_map(|lease| lease.pace)
         .filter(|pace| !pace.is_shared_by_exits);
+    let has_common_queue = route.is_paced && lacks_places(state, route);
     own_paces.any(|pace| {
-        let has_queue = now + pace.interval < pace.next_turn;
+        let has_queue = has_common_queue || now + pace.interval < pace.next_turn;
         has_queue || will_soon_wait
     })
 }
@@ -231,7 +237,7 @@ fn choose_candidate<'a>(
     let due = leases().filter_map(|(id, lease)| {
         // A lease that has to be emptied first must also count the others that are being emptied.
         let has_room = offering < most_offers || is_idle(route, lease, now);
-        if !has_room || !can_offer(route, lease, now) {
+        if !has_room || !can_offer(route, lease, now) || route.is_kept(id) {
             return None;
         }
         // New connections would wait for the end of a download while the last lease of their route is emptied.

@@ -10,13 +10,14 @@
 //! block, or if the client *takes turns* for it, which means that it asks `/turn` before each request and reports the response.
 //! A lease *offers* its exit to the server, which may exchange it for another one.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::target;
 use proxy_dial::Target;
 
+use super::crawl::Crawl;
 use super::lease::{ExitIdentity, LeaseId};
 use super::speed::PageTimes;
 use crate::destination::Destination;
@@ -67,6 +68,8 @@ pub(crate) struct Visit {
     pub(crate) exit: Arc<ExitIdentity>,
     /// The destination of its first connection. The others have the same registrable domain.
     pub(crate) to: Destination,
+    /// The name of the crawl to which its connections belong.
+    pub(crate) crawl: Option<Arc<str>>,
 }
 
 /// A visit, with what changes during it.
@@ -112,6 +115,8 @@ pub(super) struct Route {
     /// Whether the server has been told of its first success.
     pub(super) has_reported_success: bool,
     pub(super) page_times: PageTimes,
+    /// The crawls that its clients have named.
+    pub(super) crawls: BTreeMap<Arc<str>, Crawl>,
     pub(super) requests: Vec<RequestId>,
     /// Its visits, the latest first.
     pub(super) visits: VecDeque<VisitRecord>,
@@ -152,6 +157,7 @@ impl Route {
             may_have_logged_in: false,
             has_reported_success: false,
             page_times: PageTimes::default(),
+            crawls: BTreeMap::new(),
             requests: Vec::new(),
             visits: VecDeque::new(),
             failed_paths: VecDeque::new(),

@@ -89,6 +89,7 @@ impl State {
     /// Applies the plan until nothing is left to do at this time.
     pub(crate) fn settle(&mut self, now: Duration) -> Vec<Effect> {
         self.failed_proxies.retain(|_, until| now < *until);
+        self.forget_ended_crawls(now);
         let mut effects = Vec::new();
         for _ in 0..MAX_ROUNDS {
             let actions = plan(self, now);
@@ -197,6 +198,7 @@ impl State {
         let lease = choose_for_retry(self, self.routes.get(&route)?, wanted, now)?.id;
         let waiting = self.waiting.remove(&(route, id))?;
         let admission = self.admit(route, lease, waiting.connection(), now)?;
+        self.note_wait_for_place(route, lease, waiting.connection());
         Some(Effect::Serve(id, admission))
     }
 

@@ -91,7 +91,7 @@ pub(crate) struct State {
     pub(super) requests: BTreeMap<RequestId, Request>,
     /// What the requests have found out about each pool.
     pub(super) lines: HashMap<Selection, Line>,
-    /// The connections that wait for a lease. Those of one route are adjacent, the oldest first.
+    /// The connections that wait for a lease. Those of one route are adjacent, in the order in which they are served.
     pub(super) waiting: BTreeMap<(RouteId, ConnectionId), WaitingConnection>,
     /// The waiting leases of other clients, by their names.
     pub(super) other_waiters: BTreeMap<String, OtherWaiter>,
@@ -165,9 +165,9 @@ impl State {
         route.requests.iter().filter_map(|id| self.requests.get(id))
     }
 
-    /// The waiting connections of a route, the oldest first.
+    /// The waiting connections of a route, in the order in which they are served.
     pub(super) fn waiting_in(&self, route: RouteId) -> impl Iterator<Item = &WaitingConnection> {
-        let all = (route, ConnectionId(0))..=(route, ConnectionId(u64::MAX));
+        let all = (route, ConnectionId::MIN)..=(route, ConnectionId::MAX);
         self.waiting.range(all).map(|(_, connection)| connection)
     }
 

@@ -25,6 +25,9 @@ pub(super) fn plan_upkeep(state: &State, now: Duration) -> Vec<Action> {
         // The release of one lease may make the next one necessary, so each round changes only one lease of a route.
         let mut leases = state.leases_in(&route.leases);
         let change = leases.find_map(|(id, lease)| {
+            if stays_for_login(state, route, id, lease, now) {
+                return None;
+            }
             if let Some(why) = reason_to_release(state, lease, is_awaited, now) {
                 return Some(Action::Release(id, why));
             }
@@ -36,6 +39,22 @@ pub(super) fn plan_upkeep(state: &State, now: Duration) -> Vec<Action> {
         }
     }
     actions
+}
+
+/// Whether a lease stays because a crawl keeps it. That crawl may have ended, so it holds up a drain only while the lease is
+/// in use.
+fn stays_for_login(
+    state: &State,
+    route: &Route,
+    id: LeaseId,
+    lease: &Lease,
+    now: Duration,
+) -> bool {
+    let is_unused = lease
+        .idle_for(now)
+        .is_some_and(|idle| idle >= state.settings.release_after);
+    let is_usable = !lease.is_retired && lease.cooldown_end(route.site.as_deref(), now).is_none();
+    route.is_kept(id) && is_usable && (lease.is_healthy() || !is_unused)
 }
 
 /// Returns why an idle lease is released now, if it is. `is_awaited` says that connections of its route are waiting.
@@ -103,6 +122,7 @@ fn reason_to_retire(
 fn is_unused(state: &State, route: &Route, now: Duration) -> bool {
     route.leases.is_empty()
         && route.requests.is_empty()
+        && route.crawls.is_empty()
         && route.visits.iter().all(|record| {
             let used_at = record.began_at.max(record.ended_at);
             record.open_connections == 0 && now >= used_at + state.settings.release_after

@@ -3,7 +3,7 @@
 //!
 //! `Retries` applies that rule to one page, and `Host` is its record of the page's host.
 
-use super::attempt::{Attempt, DEFAULT_RETRIES, Kind, RETRY_DEADLINE};
+use super::attempt::{Attempt, DEFAULT_RETRIES, Kind};
 use super::backoff::LeaseBackoff;
 use super::host::Host;
 use super::retries::Retries;
@@ -21,10 +21,10 @@ pub(crate) struct FallbackRetries {
 }
 
 impl FallbackRetries {
-    /// `cause` says how the page has failed in its own pool.
-    pub(crate) fn new(cause: Kind) -> Self {
+    /// `cause` says how the page has failed in its own pool, and `patience` is the user's limit for its wait, in seconds.
+    pub(crate) fn new(patience: f64, cause: Kind) -> Self {
         Self {
-            host: Host::new(RETRY_DEADLINE),
+            host: Host::new(patience),
             retries: Retries::new(DEFAULT_RETRIES, 0),
             cause,
             counted_attempts: 0,

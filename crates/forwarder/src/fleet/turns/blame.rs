@@ -156,18 +156,22 @@ impl Attempts {
             ..Evidence::default()
         };
         evidence.other_exit_worked = has_page_come && !evidence.has_passed;
+        let needs_evidence = self.moves_only_on_evidence(culprit);
         if let Some(pacer) = culprit.pacer() {
-            let rate_refusal = RateRefusal::new(response.status, response.retry_after)
+            let mut rate_refusal = RateRefusal::new(response.status, response.retry_after)
                 .with_evidence(evidence)
                 .with_block(response.block);
+            if needs_evidence {
+                rate_refusal = rate_refusal.without_move();
+            }
             pacer.record_refusal(culprit.turn.unwrap_or_default(), rate_refusal);
             self.fleet.publish_pace(culprit.lease, pacer);
             return;
         }
-        // A session leaves its exit only after what looks like a ban.
-        let may_move = self.selection.session.is_none()
-            || (kind == Kind::Forbidden && !self.requires_own_exit());
-        let leaves_exit = may_move && !evidence.has_passed;
+        // A session or a login whose client cannot compare exits leaves only after what looks like a ban.
+        let keeps_exit = self.selection.session.is_some() || culprit.keeping.is_some();
+        let may_move = !keeps_exit || (kind == Kind::Forbidden && !self.requires_own_exit());
+        let leaves_exit = may_move && !needs_evidence && !evidence.has_passed;
         self.report(culprit, None, leaves_exit).await;
     }
 
@@ -182,13 +186,14 @@ impl Attempts {
         let exit = Arc::clone(&about.exit);
         let grant = about.exit.grant();
         let spec = failure.map(failure_report);
-        if leaves_exit {
+        if leaves_exit && !self.stays_for_other_crawl(about) {
             let spec = LeaseReportSpec {
                 then: Some(AfterReport::Replace),
                 ..spec.unwrap_or_default()
             };
             let reported = exit.lease.report(&grant, spec).await;
             if reported.is_ok() {
+                self.warn_of_lost_login(about);
                 await_replacement(&self.fleet, about.lease);
             }
         } else if let Some(spec) = spec {

@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use crate::fleet::pace::LOOK_INTERVAL;
-use crate::fleet::shared::{Fleet, TurnReply};
+use crate::fleet::shared::{Fleet, OpenTurn, TurnReply};
 use crate::refusal::ForwarderRefusal;
 use crate::turn_request::TurnRequest;
 
-/// The longest time for which a turn keeps its lease busy, because its client may have died.
+/// The time for which a turn keeps its lease busy without a word from its client, which may have died.
 const REPORT_TIMEOUT: Duration = Duration::from_mins(2);
 /// The longest time of a turn that the forwarder takes itself for plain HTTP, which lasts until the end of the download.
 const OWN_REPORT_TIMEOUT: Duration = Duration::from_hours(6);
@@ -64,10 +64,14 @@ impl Client {
     pub(super) async fn exchange(&mut self, mut answer: Value) -> Option<TurnRequest> {
         let reply = self.reply.take()?;
         let id = LeaseClient::new_name();
-        let (sender, next) = oneshot::channel();
+        let (page, mut next) = oneshot::channel();
         answer["id"] = id.clone().into();
         answer["failure"] = self.failure.take().into();
-        self.fleet.table.lock().turns.insert(id.clone(), sender);
+        let turn = OpenTurn {
+            page,
+            is_running: false,
+        };
+        self.fleet.table.lock().turns.insert(id.clone(), turn);
         let timeout = if self.own_deadline.is_some() {
             OWN_REPORT_TIMEOUT
         } else {
@@ -75,9 +79,19 @@ impl Client {
         };
         let is_sent = reply.send(Ok(answer)).is_ok();
         let limit = if is_sent { timeout } else { Duration::ZERO };
-        let next = tokio::time::timeout(limit, next).await;
-        self.fleet.table.lock().turns.remove(&id);
-        let (request, reply) = next.ok()?.ok()?;
+        let (request, reply) = loop {
+            if let Ok(next) = tokio::time::timeout(limit, &mut next).await {
+                break next.ok()?;
+            }
+            let turns = &mut self.fleet.table.lock().turns;
+            // Without an entry, the report is just being handed over.
+            if let Some(turn) = turns.get_mut(&id)
+                && !std::mem::take(&mut turn.is_running)
+            {
+                turns.remove(&id);
+                return None;
+            }
+        };
         self.reply = Some(reply);
         self.can_wait = request.can_wait;
         self.has_next_page = request.next.is_some();

@@ -55,6 +55,7 @@ impl Attempts {
             "fallback": self.is_of_fallback(usage).then_some(true),
             "proxy": exit.proxy.name,
             "gateway": is_gateway.then_some(true),
+            "kept": self.keeping(usage).map(|_| true),
             "limit": limit,
             "bottleneck": self.describe_bottleneck(usage),
             "hop": matches!(purpose, TurnPurpose::Follow).then_some(true),
@@ -73,13 +74,15 @@ impl Attempts {
             .as_deref()
             .is_some_and(Pacer::has_held_back);
         let state = &mut self.fleet.table.lock().state;
-        let bottleneck = state.take_bottleneck(usage.visit.lease, has_waited)?;
+        let bottleneck = state.take_bottleneck(&usage.visit, has_waited)?;
         Some(match bottleneck {
             Bottleneck::Slots => json!({"by": "Slots"}),
             Bottleneck::Quota(refusal) => json!({"by": "Quota", "message": refusal.to_string()}),
             Bottleneck::LeaseApi => json!({"by": "LeaseAPI"}),
             Bottleneck::LeasesPerSite => json!({"by": "LeasesPerSite"}),
             Bottleneck::LeasesPerTarget => json!({"by": "LeasesPerTarget"}),
+            Bottleneck::RequestsPerProxy => json!({"by": "RequestsPerProxy"}),
+            Bottleneck::Login => json!({"by": "Login"}),
         })
     }
 }

@@ -15,6 +15,7 @@ use crate::fleet::leases::await_replacement;
 use crate::fleet::shared::Fleet;
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 use crate::retry::{FallbackRetries, Kind, LeaseBackoff, SUSPECT_STREAK};
+use crate::turn_request::MAX_PATIENCE;
 
 /// The cause in an error that tells the client that its page is waiting for a fallback pool, so that it does not give the
 /// page up.
@@ -111,7 +112,8 @@ impl Attempts {
 
     /// Tries the page through one fallback pool, until it comes or has used its attempts there.
     async fn try_pool(&mut self, pool: &str, cause: &Reported) -> Option<FallbackEnd> {
-        let mut retries = FallbackRetries::new(cause.attempt.kind);
+        let patience = self.patience.unwrap_or(MAX_PATIENCE).as_secs_f64();
+        let mut retries = FallbackRetries::new(patience, cause.attempt.kind);
         let mut waits_since = self.fleet.clock.elapsed();
         loop {
             let last = match self.load(Some(pool)).await? {

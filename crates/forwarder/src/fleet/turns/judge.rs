@@ -18,6 +18,7 @@ use super::{Attempts, Reported, TurnPurpose};
 use crate::fleet::control_connect::control_connect;
 use crate::fleet::pace::LOOK_INTERVAL;
 use crate::fleet::usage::Usage;
+use crate::plan::Keeping;
 use crate::retry::{Decision, Kind, OtherLeases, Owner, Retries, Tie};
 
 impl Attempts {
@@ -45,7 +46,7 @@ impl Attempts {
             // The control request went through the same exit, so it has ended or extended that exit's streak.
             last.attempt.streak = control.attempt.streak;
         }
-        if !last.attempt.has_session {
+        if !last.attempt.has_session && last.keeping.is_none() {
             last.attempt.other_leases = self.other_leases(last);
         }
         Some(self.decide_and_act(last, control.as_ref()).await)
@@ -61,7 +62,7 @@ impl Attempts {
                 "treats a challenge as a refusal, because another exit may get none",
             );
             last.attempt.is_challenge = false;
-            last.attempt.has_login = false;
+            last.attempt.has_login = last.keeping.is_some();
         }
         last.attempt.is_pausing = last.has_paused();
         last.attempt.exit_serves_others = self
@@ -132,7 +133,7 @@ impl Attempts {
     /// when the client's deadline has ended an attempt, so that no retry will show whether the proxy hangs.
     pub(super) fn avoid_hanging_exit(&self, usage: &Usage, last: &Reported) {
         let has_worked = last.exit.turns.lock().worked_from >= Some(last.began_at);
-        if !has_worked && !self.fleet.config.keeps_one_exit() {
+        if !has_worked && last.keeping.is_none() && !self.fleet.config.keeps_one_exit() {
             self.log_decision(last, "prefers other exits for the host, because this one has hung until the client's deadline");
             self.fleet
                 .update(|table, now| table.state.record_path_failure(&usage.visit, &self.to, now));
@@ -144,8 +145,16 @@ impl Attempts {
         if self.requires_own_exit() {
             return Tie::Required;
         }
-        let state = &self.fleet.table.lock().state;
-        if self.selection.session.is_some() && state.may_have_logged_in(&usage.visit) {
+        let may_have_logged_in = match self.selection.session {
+            Some(_) => self
+                .fleet
+                .table
+                .lock()
+                .state
+                .may_have_logged_in(&usage.visit),
+            None => self.keeping(usage) == Some(Keeping::AfterPost),
+        };
+        if may_have_logged_in {
             Tie::MayHaveLoggedIn
         } else {
             Tie::Loose

@@ -17,6 +17,7 @@ mod describe;
 mod explain;
 mod fallback;
 mod judge;
+mod login;
 mod own;
 mod payment;
 mod reported;
@@ -43,14 +44,14 @@ use super::hosts::SharedHost;
 use super::shared::Fleet;
 use super::usage::{Caller, Usage};
 use crate::destination::Destination;
-use crate::plan::LeaseId;
+use crate::plan::{CrawlOptions, LeaseId};
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 use crate::retry::{self, DEFAULT_RETRIES, Decision, Retries};
 use crate::turn_request::TurnRequest;
 use crate::user::Selection;
 
 /// The version of the protocol, which is part of each answer. Raise it when clients may send a new field.
-const PROTOCOL: u32 = 4;
+const PROTOCOL: u32 = 5;
 /// The number of redirects after which the next request counts as a new page.
 const MAX_REDIRECTS: usize = 32;
 
@@ -80,8 +81,16 @@ async fn find_answer(
         return Err(RefusalKind::InvalidUserName
             .because("send /turn with your own user name, not with that of a turn"));
     }
+    let stop = json!({"action": "Stop"});
+    if request.is_running {
+        let turns = &mut fleet.table.lock().turns;
+        if let Some(turn) = request.id.and_then(|id| turns.get_mut(&id)) {
+            turn.is_running = true;
+        }
+        return Ok(stop);
+    }
     // If the request reports a turn, the task of that page answers, unless the page has ended.
-    let page_task = match &request.id {
+    let open_turn = match &request.id {
         Some(id) => fleet.table.lock().turns.remove(id),
         None => None,
     };
@@ -89,9 +98,9 @@ async fn find_answer(
         .response
         .result
         .is_some_and(|it| it != ReportResult::Ok);
-    if let Some(page_task) = page_task {
+    if let Some(open_turn) = open_turn {
         let (reply, answered) = oneshot::channel();
-        drop(page_task.send((request.clone(), reply)));
+        drop(open_turn.page.send((request.clone(), reply)));
         // The task drops `reply` if its page has ended and the client has asked for the next one.
         if let Ok(answer) = answered.await {
             return answer;
@@ -101,7 +110,6 @@ async fn find_answer(
             .because("this turn is over: ask for a new one, and repeat the page"));
     }
     // Start the task of a new page, if the client has asked for one.
-    let stop = json!({"action": "Stop"});
     let Some(to) = request.next.take() else {
         return Ok(stop);
     };
@@ -124,7 +132,7 @@ fn start_page(
         selection.site = None;
     }
     fleet.settings.normalize(&mut selection.pool);
-    let host = fleet.hosts.lock().find(&selection, &to);
+    let host = fleet.hosts.lock().find(&selection, &to, request.patience);
     let attempts = Attempts {
         fleet: Arc::clone(fleet),
         client: Client::new(
@@ -137,6 +145,8 @@ fn start_page(
         fallback_stream: None,
         client_port: caller.port,
         selection,
+        crawl: request.crawl.clone(),
+        patience: request.patience,
         first: to.clone(),
         was_redirected: request.redirect.is_some(),
         is_post: request.response.is_post,
@@ -180,6 +190,9 @@ struct Attempts {
     fallback_stream: Option<Usage>,
     client_port: u16,
     selection: Selection,
+    crawl: Option<CrawlOptions>,
+    /// How long the page waits while its host or all proxies fail, if the client has chosen that.
+    patience: Option<Duration>,
     /// The origin of the page's first URL.
     first: Destination,
     /// Whether that URL is itself the target of a redirect, whose request must not be repeated.
@@ -306,7 +319,8 @@ impl Attempts {
         };
         loop {
             if next != self.to {
-                self.host = self.fleet.hosts.lock().find(&self.selection, &next);
+                let hosts = &self.fleet.hosts;
+                self.host = hosts.lock().find(&self.selection, &next, self.patience);
                 self.is_probe = false;
                 self.to = next;
             }

@@ -154,7 +154,7 @@ impl OwnTurns {
             ended: now.as_secs_f64(),
             ..Attempt::default()
         };
-        let host = fleet.hosts.lock().find(&self.selection, &self.to);
+        let host = fleet.hosts.lock().find(&self.selection, &self.to, None);
         let rule = &mut host.lock().rule;
         fleet.with_backoff(visit.lease, |lease| {
             Retries::default().succeed(rule, lease, &attempt);
@@ -202,11 +202,11 @@ impl Drop for OwnTurns {
         let Some(id) = &self.report.id else {
             return;
         };
-        let page = self.fleet.table.lock().turns.remove(id);
-        if let Some(page) = page {
+        let turn = self.fleet.table.lock().turns.remove(id);
+        if let Some(turn) = turn {
             // Nobody waits for the answer to this last report.
             let (reply, _) = oneshot::channel();
-            drop(page.send((std::mem::take(&mut self.report), reply)));
+            drop(turn.page.send((std::mem::take(&mut self.report), reply)));
         }
     }
 }

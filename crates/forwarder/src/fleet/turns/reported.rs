@@ -19,7 +19,7 @@ use crate::fleet::exit::Exit;
 use crate::fleet::hosts::SharedHost;
 use crate::fleet::turn_record::SeenFailure;
 use crate::fleet::usage::Usage;
-use crate::plan::LeaseId;
+use crate::plan::{Keeping, LeaseId};
 use crate::retry::{Attempt, Kind};
 use crate::turn_request::{Response, TurnRequest};
 
@@ -68,6 +68,8 @@ pub(super) struct Reported {
     pub(super) address: String,
     pub(super) proxy: String,
     pub(super) is_of_fallback: bool,
+    /// Why the crawl keeps this exit although it has no session, if it does.
+    pub(super) keeping: Option<Keeping>,
     /// The pacer's record of this request, or `None` if the request was not paced.
     pub(super) turn: Option<Turn>,
 }
@@ -143,6 +145,10 @@ impl Attempts {
         let at = self.fleet.clock.elapsed();
         let grant = exit.grant();
         let mut attempt = self.build_attempt(usage, &grant, response, &outcome, began_at, at);
+        let keeping = self.find_keeping(usage, response);
+        if keeping.is_some() {
+            attempt.has_login = true;
+        }
         // A request that only compares exits neither ends nor extends the exit's streak of failures.
         if !matches!(purpose, TurnPurpose::AnonymousControl(_)) {
             attempt.streak = exit.turns.lock().update_streak(&self.to.domain, &attempt);
@@ -160,8 +166,15 @@ impl Attempts {
             address: visit.exit.address().to_owned(),
             proxy: visit.exit.proxy.name.clone(),
             is_of_fallback: self.is_of_fallback(usage),
+            keeping,
             turn: usage.turn,
         };
+        if matches!(
+            purpose,
+            TurnPurpose::Fetch | TurnPurpose::Retry | TurnPurpose::Follow
+        ) {
+            self.record_login(usage, &reported);
+        }
         self.count(&reported);
         self.client.failure = reported.describe_failure();
         Some(reported)

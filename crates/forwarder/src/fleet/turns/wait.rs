@@ -20,11 +20,12 @@ use super::{Attempts, NextStart};
 use crate::destination::Destination;
 use crate::fleet::admission::choose_exit;
 use crate::fleet::hosts::SharedHost;
-use crate::fleet::pace::{LOOK_INTERVAL, PAGE_PATIENCE, take_turn};
+use crate::fleet::pace::{LOOK_INTERVAL, take_turn};
 use crate::fleet::shared::Fleet;
 use crate::fleet::usage::Usage;
-use crate::plan::{Connection, LeaseId, Obstacle, RouteKey};
+use crate::plan::{Connection, CrawlOptions, LeaseId, Obstacle, RouteKey};
 use crate::refusal::ForwarderRefusal;
+use crate::turn_request::MAX_PATIENCE;
 
 /// Describes the page's next request, so that a lease can be chosen for it.
 struct NextRequest {
@@ -35,6 +36,7 @@ struct NextRequest {
     tried: Vec<LeaseId>,
     preferred_exit: Option<String>,
     can_retry: bool,
+    crawl: Option<CrawlOptions>,
 }
 
 impl NextRequest {
@@ -46,6 +48,7 @@ impl NextRequest {
             tried: Some(&self.tried),
             preferred_exit: self.preferred_exit.as_deref(),
             can_retry: self.can_retry,
+            crawl: self.crawl.as_ref(),
         }
     }
 }
@@ -204,6 +207,7 @@ impl Attempts {
             tried: tried_for_this_hop,
             preferred_exit,
             can_retry: !self.is_post,
+            crawl: self.crawl_of_next_request(),
         }
     }
 
@@ -262,9 +266,10 @@ impl Attempts {
     /// Whether the page goes on waiting, instead of passing this refusal to its client. During a vendor's outage its proxies
     /// become unhealthy, and a client that cannot wait aside might give up after a few errors.
     fn waits_for_healthy_proxy(&self, refusal: &ForwarderRefusal) -> bool {
+        let patience = self.patience.unwrap_or(MAX_PATIENCE);
         let is_patient = self
             .proxies_fail_since
-            .is_some_and(|at| self.fleet.clock.elapsed() < at + PAGE_PATIENCE);
+            .is_some_and(|at| self.fleet.clock.elapsed() < at + patience);
         let is_outage = refusal
             .denial
             .as_ref()

@@ -297,6 +297,7 @@ impl World {
             tried: self.takes_turns.then_some(&[]),
             preferred_exit: None,
             can_retry: self.takes_turns,
+            crawl: None,
         };
         let key = RouteKey::new(selection, &client.to.domain);
         let state = &mut self.forwarders[client.forwarder].state;

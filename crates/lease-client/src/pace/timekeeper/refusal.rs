@@ -67,6 +67,16 @@ impl RateRefusal {
         }
     }
 
+    /// Forbids the server to give the lease another exit for this refusal, unless the exit gets a cooldown. Use it for a
+    /// login that your program moves itself, once another exit has done better.
+    #[must_use]
+    pub fn without_move(self) -> Self {
+        Self {
+            may_move: false,
+            ..self
+        }
+    }
+
     /// Sets the name of the block page, if the refusal was one.
     #[must_use]
     pub fn with_block(self, block: Option<BlockName>) -> Self {
