@@ -145,12 +145,14 @@ def test_the_package_has_types_and_the_version_of_the_workspace_and_can_be_requi
 
 def test_mistakes_are_named_with_a_remedy(shop):
     # The site stands in for a forwarder whose version of the protocol is too low.
-    shop.policy = lambda _: (200, {}, json.dumps({"action": "Fetch", "id": "1", "user": "exit=a", "protocol": 3}))
+    shop.policy = lambda _: (200, {}, json.dumps({"action": "Fetch", "id": "1", "user": "exit=a", "protocol": 4}))
     text = """
         assert.throws(() => leaseFetch("eu"), /must be an object/);
         assert.throws(() => leaseFetch({ pools: "eu" }), /no option pools/);
         for (const [name, value] of Object.entries({ session: "a,pool=b", wait: -1, concurrency: 0, forwarder: "x:1" }))
             assert.throws(() => leaseFetch({ [name]: value }), new RegExp(`${name} must`));
+        assert.throws(() => leaseFetch({ requestsPerProxy: 1.5 }), /requestsPerProxy must/);
+        assert.throws(() => leaseFetch({ session: "a", rotate: true }), /leave out either session or rotate/);
         assert.throws(() => leaseCrawler(CheerioCrawler, {}, { proxyConfiguration: {} }), /leave out/);
         for (const name of ["JSDOMCrawler", "StagehandCrawler", "AdaptivePlaywrightCrawler"]) {
             const Parent = Object.defineProperty(class extends CheerioCrawler {}, "name", { value: name });

@@ -35,6 +35,8 @@ export interface Reply<T> extends Omit<SiteResponse, "text"> {
   body?: Buffer | string;
   /** The lines of `Set-Cookie`. A browser handles them itself. */
   setCookies?: string[];
+  /** The headers of the request, if the library or its hooks may have added some. */
+  sentHeaders?: Record<string, string>;
   /** What a browser shows. The rule gets this in place of the body. */
   rendered?: string;
   /** Whether a browser has followed redirects to `url`, which may be that of a block page. */

@@ -232,6 +232,7 @@ export class BrowserSession {
   readonly #retriesChallenges: boolean;
 
   constructor(given: LeaseOptions = {}) {
+    check(!given.rotate, "leave out rotate, because a browser context keeps its exit. Open several contexts instead");
     const { session = `browser-${randomUUID()}`, ...options } = given;
     this.#turns = new Turns({ session, ...options });
     this.#retriesChallenges = !given.session && this.#turns.raisesRefused;

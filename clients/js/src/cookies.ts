@@ -40,7 +40,7 @@ function parseHeader(header = ""): Cookie[] {
 }
 
 function cookiesOf(headers: Headers = {}): Cookie[] {
-  return Object.entries(headers).flatMap(([name, value]) => (isCookieHeader(name) ? parseHeader(value) : []));
+  return Object.entries(headers).flatMap(([name, value]) => (isCookieHeader(name) ? parseHeader(value ?? "") : []));
 }
 
 /** Whether a line of `Set-Cookie` deletes its cookie. */
@@ -65,21 +65,21 @@ export function withCookieHeader(headers: Headers, cookie: string): Headers {
   return { ...headers, [name]: cookie };
 }
 
-/** The names of the cookies that each jar has from refusals alone. They are no sign of a login. */
+/** The names of the cookies that each jar or crawl has from refusals alone. They are no sign of a login. */
 const namesFromRefusals = new WeakMap<object, Set<string>>();
 
 /** Remembers which cookies this jar gets from a refusal. */
-export function noteCookiesOfRefusal(jar: object, sent: Headers, lines: string[]): void {
+export function noteCookiesOfRefusal(jar: object, sent: Headers | undefined, lines?: string[]): void {
   const names = namesFromRefusals.get(jar) ?? new Set();
   namesFromRefusals.set(jar, names);
   const sentNames = cookiesOf(sent).map(({ name }) => name);
   for (const { name } of newCookies(sent, lines)) if (!sentNames.includes(name)) names.add(name);
 }
 
-/** Whether this header, which comes from this jar, has a cookie that is not from a refusal. */
-export function mayHaveLogin(jar: object | undefined, header: string | undefined): boolean {
+/** Whether these headers have a cookie that their jar has not got from a refusal. Without a jar, any cookie counts. */
+export function mayHaveLogin(jar: object | undefined, headers: Headers | undefined): boolean {
   const fromRefusals = jar && namesFromRefusals.get(jar);
-  return parseHeader(header).some(({ name }) => !fromRefusals?.has(name));
+  return cookiesOf(headers).some(({ name }) => !fromRefusals?.has(name));
 }
 
 /** A refusal that was passed to the program, so that it can store the cookies. */

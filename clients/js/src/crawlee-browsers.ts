@@ -55,7 +55,9 @@ export function leaseBrowsers(
 ): void {
   checkPool(pool);
   leasedPools.add(pool);
-  if (pool.browserPlugins.some((plugin) => !plugin.useIncognitoPages)) forwarder.keepExit();
+  const sharesContext = pool.browserPlugins.some((plugin) => !plugin.useIncognitoPages);
+  check(!(sharesContext && options.rotate), "the pages of a browser share one exit. To rotate, set useIncognitoPages");
+  if (sharesContext) forwarder.keepExit();
   const turns = new Turns<Navigation>(options, forwarder, MAX_WAITING_TABS);
   const cache = new BrowserCache();
   const relaysOfBrowsers = new WeakMap<LaunchContext, Relay>();
@@ -146,7 +148,7 @@ function leasePage(
       return relay.enter(page, route, signal);
     },
     afterFailure: () => relay.leave(page),
-    defer: (report) => reports.push(report),
+    defer: (report) => (isOpen ? reports.push(report) : report()),
     cache,
     place,
     isOfCrawler: true,

@@ -111,7 +111,7 @@ async function deservesRetry({ request, response, session }: Context, status: nu
   if (mayHaveHadEffect || error instanceof LeaseError) return false;
   if (given.errorHandler) return true;
   if (!session || session.isUsable()) return false;
-  return mayHaveLogin(session.cookieJar, await session.getCookieString?.(request.url));
+  return mayHaveLogin(session.cookieJar, { cookie: (await session.getCookieString?.(request.url)) ?? "" });
 }
 
 /** Gives each attempt the navigation's timeout, and keeps Crawlee from repeating our retries. */

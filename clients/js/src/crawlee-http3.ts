@@ -24,6 +24,7 @@ import {
   isStreamed,
   nextRequest,
   parseBody,
+  sentHeadersOf,
   unreadStream,
   withBufferedBody,
 } from "./got.js";
@@ -151,7 +152,8 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
       return error.response;
     });
     const setCookies = [value.headers["set-cookie"] ?? []].flat();
-    const reply = { url: request.url, status: value.statusCode, headers: value.headers, setCookies, value };
+    const { statusCode: status, headers } = value;
+    const reply = { url: request.url, status, headers, setCookies, sentHeaders: sentHeadersOf(value), value };
     if (!isStream || httpErrors.has(value)) return { ...reply, body: value.body };
     if (staysUnread(reply, loading) && !turns.findBlock(reply))
       return { ...reply, discard: () => value.stream.destroy() };

@@ -12,9 +12,10 @@ import { proxyCheck } from "./proxy-probe.js";
 import { toResponse } from "./response.js";
 import { Turns } from "./turns.js";
 
+type Jar = { getCookieString(url: string): Promise<string> | string };
 type Options4 = {
-  session?: object;
-  cookieJar?: object;
+  session?: { cookieJar?: Jar };
+  cookieJar?: Jar;
   proxyUrl?: string;
   signal?: AbortSignal;
   timeoutMillis?: number;
@@ -64,7 +65,9 @@ export function wrapClient4(
     },
     async sendRequest(request, { signal, ...given } = {}) {
       await checkProxy(new URL(request.url).protocol);
-      const headers = Object.fromEntries(request.headers);
+      // The client adds these cookies itself. The loop only has to know of them.
+      const cookie = await (given.cookieJar ?? given.session?.cookieJar)?.getCookieString(request.url);
+      const headers = { ...(cookie && { cookie }), ...Object.fromEntries(request.headers) };
       const page = { url: request.url, method: request.method, headers, request, given };
       // Only navigations have a signal, unless a handler passes its own.
       const place = signal && newPlace();

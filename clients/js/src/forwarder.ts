@@ -18,7 +18,7 @@ const LOOPBACK = /^http:\/\/([^/]*@)?(localhost|127[.\d]+|\[::1\]):\d+\/?$/;
 export const CONTROL_HOST = "px.invalid";
 const TURN = { method: "POST", path: `http://${CONTROL_HOST}/turn` };
 /** The oldest version of the protocol that has all fields that this package sends. */
-const PROTOCOL = 4;
+const PROTOCOL = 5;
 /** The time after which an idle connection to the forwarder is closed. */
 const IDLE_MS = 4000;
 /** These errors would fail every request, so they end a crawl. */
@@ -146,6 +146,8 @@ export class Forwarder {
     this.origin = url.origin;
     this.#parts = parts;
     this.password = decodeURIComponent(url.password) || "x";
+    check(!(options.rotate && this.hasSession), "a session keeps its exit: leave out either session or rotate");
+    if (options.rotate === false) this.keepExit();
   }
 
   get user(): string {
@@ -162,7 +164,7 @@ export class Forwarder {
 
   /** Keeps one exit with a session of a random name, unless the program has named one. */
   keepExit(): void {
-    if (!this.hasSession) this.#ownSession = `session=browser-${randomUUID()}`;
+    if (!this.hasSession) this.#ownSession = `session=crawl-${randomUUID()}`;
   }
 
   /**
@@ -192,9 +194,10 @@ export class Forwarder {
     const error = forwarderError(response.headers);
     if (!error && !/^\{.*"action":/.test(body)) throw this.#missing();
     this.hasAnswered = true;
-    if (error) throw error;
-    const turn = JSON.parse(body);
-    if (turn.protocol >= PROTOCOL) return turn;
+    const lacksField = error?.reason === "InvalidRequest" && error.message.includes("unknown field");
+    if (error && !lacksField) throw error;
+    const turn = error ? undefined : JSON.parse(body);
+    if (turn?.protocol >= PROTOCOL) return turn;
     throw new LeaseError("ForwarderTooOld", "update kubectl-px or the sidecar's image to the version of this package");
   }
 

@@ -50,9 +50,13 @@ export interface GotResponse {
   url: string;
   statusCode: number;
   headers: Reply<unknown>["headers"];
-  stream: Readable;
+  stream: Readable & { options?: SentOptions };
+  request?: { options?: SentOptions };
   body: Buffer | string;
 }
+
+/** The options with which got has sent a request, after its hooks. */
+type SentOptions = { headers: Record<string, string>; username?: string };
 
 export type GotError = Error & { code?: string; response?: GotResponse };
 type OnRedirect = (next: object, response: GotResponse) => unknown;
@@ -75,6 +79,12 @@ export async function withBufferedBody(given: GotRequest): Promise<GotRequest> {
     request.body = await buffer(body.on("error", (error) => copy.destroy(error)).pipe(copy));
   }
   return request;
+}
+
+/** Returns the headers that got has sent. Node.js turns a user name into a further one, whose value we do not need. */
+export function sentHeadersOf({ stream, request }: GotResponse): Record<string, string> | undefined {
+  const options = stream?.options ?? request?.options;
+  return options?.username ? { ...options.headers, authorization: "Basic" } : options?.headers;
 }
 
 /** Whether got has rejected the options before it sent anything. */

@@ -19,6 +19,10 @@ export interface LeaseOptions {
   selector?: Record<string, string>;
   /** The name of a sticky session, such as an account. All its requests use the same exit. */
   session?: string;
+  /** Whether the crawl rotates through the pool. By default it does, unless it may have logged in. */
+  rotate?: boolean;
+  /** How many requests go through one proxy at a time. The default is one, and up to eight if proxies are scarce. */
+  requestsPerProxy?: number;
   /** The host that leases are taken for, whatever host a request goes to. Name it for a browser context. */
   site?: string;
   /** Recognises a ban, such as a captcha. If it returns nothing, the status code decides. */
@@ -27,7 +31,7 @@ export interface LeaseOptions {
   knownBlocks?: boolean;
   /** Whether a block page that is given up throws `PageRefused`. The default is true. */
   raiseRefused?: boolean;
-  /** For how many seconds a request asks again if the forwarder has no exit. By default there is no limit. */
+  /** For how many seconds a request waits for a working proxy. By default it waits for a free one without a limit. */
   wait?: number;
   /** The most seconds for a page, with all its waits, retries and redirects. By default there is no limit. */
   deadline?: number;
@@ -44,7 +48,7 @@ export function check(isValid: unknown, problem: string): asserts isValid {
 }
 
 export function checkOptions(options: LeaseOptions): void {
-  const { pool, selector = {}, session, site, ...rest } = options;
+  const { pool, selector = {}, session, site, rotate, requestsPerProxy = 1, ...rest } = options;
   const { rule, knownBlocks, raiseRefused, wait = 0, deadline = Infinity, forwarder: _, ...others } = rest;
   const [unknown] = Object.keys(others);
   // The keys of a string or an array begin with "0".
@@ -59,9 +63,13 @@ export function checkOptions(options: LeaseOptions): void {
   const isValid = labels.every(([key, value]) => typeof value === "string" && LABEL.test(`${key}=${value}`));
   check(isObject && isValid, 'selector must map labels to strings, such as { geo: "eu" }');
   check(!(pool && labels.length), "pool and selector exclude each other: leave out one of them");
-  for (const [name, value = false] of Object.entries({ knownBlocks, raiseRefused })) {
+  for (const [name, value = false] of Object.entries({ rotate, knownBlocks, raiseRefused })) {
     check(typeof value === "boolean", `${name} must be true or false`);
   }
+  check(
+    Number.isSafeInteger(requestsPerProxy) && requestsPerProxy > 0,
+    "requestsPerProxy must be a whole number above 0",
+  );
   check(!rule || typeof rule === "function", "rule must be a function");
   check(typeof wait === "number" && wait >= 0, "wait must be a number of seconds, 0 or more");
   check(typeof deadline === "number" && deadline > 0, "deadline must be a number of seconds above 0");

@@ -16,8 +16,12 @@ const LIMITS = {
   LeasesPerSite: "the forwarder's number of leases for a site. Raise --leases-per-site",
   LeasesPerTarget: "the leases that its sessions get for a site. Add proxies, or raise the pool's maxLeasesPerTarget",
   Session: "the rate of one exit, which its session keeps. If it has not logged in, leave out the option session",
-  Browser:
-    "the rate of one exit, which the pages of a browser share. If it has not logged in, set useIncognitoPages in launchContext",
+  OneExit:
+    "the rate of the one exit that it keeps. If it has not logged in, give a browser useIncognitoPages, and do not set rotate to false",
+  Login:
+    "the one exit that it keeps, because it sends a cookie or an Authorization header. If it has not logged in, set rotate to true",
+  RequestsPerProxy:
+    "the requests through one proxy at a time. Add proxies or raise the option requestsPerProxy, but that can get exits banned",
   Concurrency:
     "the requests to one host at a time. Raise the option concurrency, but more requests through a proxy can get its exit banned",
 };
@@ -34,7 +38,7 @@ export function isOfPool({ by }: OwnLimit): boolean {
 
 /** Whether this limit caps the number of exits that the crawl uses, so that more proxies would not help. */
 export function limitsExits({ by }: OwnLimit): boolean {
-  return by === "Session" || by === "Browser" || by === "LeasesPerSite";
+  return ["Session", "OneExit", "Login", "LeasesPerSite"].includes(by);
 }
 
 export function describeLimit({ by, message }: OwnLimit): string {
@@ -45,7 +49,7 @@ export function describeLimit({ by, message }: OwnLimit): string {
 export function limitOf({ bottleneck, limit }: Turn, { hasSession, hasNamedSession }: Forwarder): OwnLimit | undefined {
   const waitsForOneExit = hasSession && limit?.heldBack && limit.by.endsWith("PerExit");
   if (!waitsForOneExit) return bottleneck;
-  return { by: hasNamedSession ? "Session" : "Browser" };
+  return { by: hasNamedSession ? "Session" : "OneExit" };
 }
 
 /** Adds up for how long each limit has held requests back. */

@@ -56,6 +56,8 @@ export interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place
   origin: string;
   /** Whether that request may be sent twice. If not, the forwarder gives it no exit that is being tested. */
   idempotent?: boolean;
+  /** Whether it has a cookie or `Authorization`. */
+  credentials?: boolean;
   deadline: Deadline;
   beganAt: number;
   /** When the page stops waiting for a fallback pool. */
@@ -127,6 +129,8 @@ export interface Exchange<R, T> {
   /** Whether an earlier attempt at the page has failed. */
   followsFailure: boolean;
   attempt: Attempt<T>;
+  /** What the forwarder hears about the attempt. */
+  report: object;
   /** Whether the response is a challenge that can still be answered. */
   challenge?: boolean;
   /** Whether the program has to answer that challenge, which is the case in a session without `raiseRefused`. */

@@ -3,11 +3,12 @@
 // A "turn" is the forwarder's permission to send one request through one exit. There are two ways to wait for it: `ask`
 // obeys the action `Wait`, and `takeTurn` also asks again after an error that may pass. During both, the page gives up
 // its `Place`, which is its right to be one of the pages that load at a time. It has that back before it gets the turn.
+import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import { crawlLog, seconds } from "./crawl-log.js";
+import { crawlLog, seconds, warn } from "./crawl-log.js";
 import { BadUrlError, type Forwarder, LeaseError, parseError, type Turn } from "./forwarder.js";
 import type { LeaseOptions } from "./options.js";
-import { limitOf } from "./own-limits.js";
+import { describeLimit, limitOf } from "./own-limits.js";
 import type { Asking } from "./page-state.js";
 
 /** Errors that waiting can remove, unless all their causes are permanent. */
@@ -17,6 +18,8 @@ const PERMANENT_CAUSES = ["SiteBlocked", "TargetNotAllowed", "SchemeMismatch", "
 const START_SECONDS = 5;
 /** The pause before a page asks for a turn again after an error. */
 const ASK_AGAIN_MS = 1000;
+/** The time between two reminders of a turn that is still in use. The forwarder forgets it after two minutes without one. */
+const REMINDER_MS = 30_000;
 
 /** Whether this error only means that the page's site is queueing for a lease behind other sites of the crawl. */
 function isInLine({ reason, causes }: LeaseError): boolean {
@@ -43,12 +46,28 @@ export function pause(milliseconds: number, signal?: AbortSignal): Promise<void>
 export class TurnAsker {
   /** The pages that have given up their place for a wait, and have not got it back yet. */
   #waitingPages = 0;
+  /** The fields that describe the crawl to the forwarder. */
+  readonly #crawl: object;
+  #hasNamedRotate = false;
 
   constructor(
     private readonly forwarder: Forwarder,
     private readonly options: LeaseOptions,
     private readonly maxWaitingPages: number,
-  ) {}
+  ) {
+    const { rotate, requestsPerProxy, wait } = options;
+    this.#crawl = { crawl: randomUUID(), rotate, requestsPerProxy, patience: Number.isFinite(wait) ? wait : undefined };
+  }
+
+  /** Ends a turn. If this report is lost, the forwarder forgets the turn by itself, so the page does not fail. */
+  finish({ id }: Turn, report?: object): Promise<Turn | undefined> {
+    return this.forwarder.turn({ id, ...(report && { ...this.#crawl, ...report }) }).catch(() => undefined);
+  }
+
+  /** Reminds the forwarder of a turn until the returned timer is cleared. */
+  keepOpen({ id }: Turn): NodeJS.Timeout {
+    return setInterval(() => this.forwarder.turn({ id, running: true }).catch(() => {}), REMINDER_MS).unref();
+  }
 
   /** Asks for a turn until there is an exit. `error` is the forwarder's answer if a report has asked already. */
   async takeTurn(asking: Asking, error?: unknown): Promise<Turn> {
@@ -83,9 +102,10 @@ export class TurnAsker {
   async ask(asking: Asking, fields: object, onAnswer?: (turn: Turn) => void): Promise<Turn> {
     const { target, signal } = asking;
     const started = seconds();
-    let turn = await this.forwarder.turn({ idempotent: asking.idempotent, ...fields, wait: true }, signal);
+    const common = { ...this.#crawl, idempotent: asking.idempotent, credentials: asking.credentials, wait: true };
+    let turn = await this.forwarder.turn({ ...common, ...fields }, signal);
     onAnswer?.(turn);
-    const askAgain = () => this.forwarder.turn({ id: turn.id, target: asking.origin, wait: true }, signal);
+    const askAgain = () => this.forwarder.turn({ ...common, id: turn.id, target: asking.origin }, signal);
     const wait = async () => {
       while (turn.seconds) {
         const obstacle = parseError(turn.message ?? "");
@@ -105,10 +125,14 @@ export class TurnAsker {
       }
       const limit = limitOf(turn, this.forwarder);
       if (limit) crawlLog.holdBack(target, started, limit);
+      if (limit?.by === "Login" && !this.#hasNamedRotate) {
+        this.#hasNamedRotate = true;
+        warn(`the crawl of ${target} waits for ${describeLimit(limit)}.`);
+      }
       return turn;
     } catch (error) {
       // The page stops waiting, so its turn is ended.
-      await this.forwarder.turn({ id: turn.id }).catch(() => {});
+      await this.finish(turn);
       throw error;
     }
   }

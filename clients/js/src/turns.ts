@@ -30,6 +30,7 @@ import { Download } from "./download.js";
 import { Forwarder, LeaseError, type Turn } from "./forwarder.js";
 import { HostMemory } from "./host-memory.js";
 import { Judge, type Judgement } from "./judge.js";
+import { LoginSigns } from "./login-signs.js";
 import type { LeaseOptions } from "./options.js";
 import {
   type Asking,
@@ -97,6 +98,7 @@ export class Turns<R extends PageRequest> {
   readonly #asker: TurnAsker;
   readonly #hosts = new HostMemory<R>();
   readonly #judge: Judge;
+  readonly #logins = new LoginSigns();
   /** Whether a block page that is given up is an error. Otherwise the program gets it, and may answer a challenge. */
   readonly raisesRefused: boolean;
 
@@ -154,6 +156,7 @@ export class Turns<R extends PageRequest> {
     const { signal, place } = sender;
     aimAt(asking, first);
     asking.idempotent = IDEMPOTENT_METHODS.includes(first.method);
+    asking.credentials = this.#logins.hasCredentials(first);
     await place?.enter(asking.target, signal);
     const stall = setInterval(() => crawlLog.wait(asking.target), STALLED_MS).unref();
     const turn = await this.#asker.takeTurn(asking).catch((error) => {
@@ -199,6 +202,7 @@ export class Turns<R extends PageRequest> {
     let attempt = await this.#timedAttempt(page, request, started);
     if (this.#hosts.repeatsWithCookie(request, attempt, sender)) {
       // The forwarder hears only of the second response, so that it does not blame the exit for the first.
+      this.#logins.record(request, attempt);
       await pause(1000 * (attempt.report.retryAfterSeconds ?? 0), sender.signal);
       request = await this.#renew(request, sender, asking);
       attempt = await this.#timedAttempt(page, request, seconds());
@@ -212,14 +216,17 @@ export class Turns<R extends PageRequest> {
     const challenge = attempt.block && isChallenge(attempt.block) && !attempt.reply?.hasFailedChallenge;
     const isForProgram = challenge && this.forwarder.hasSession && !this.raisesRefused;
     const sent = { turn, address, host, request, chain, started, isRepetition, followsFailure };
-    return { ...sent, attempt, challenge, isForProgram };
+    const report = { ...attempt.report, ...this.#logins.record(request, attempt) };
+    return { ...sent, attempt, report, challenge, isForProgram };
   }
 
   /** Makes an attempt in the page's turn. If it throws, `sendsSince` stays set, for the report of the interruption. */
   async #timedAttempt<T>(page: PageState<R, T>, request: R, started: number): Promise<Attempt<T>> {
     const { sender, asking, turn, behind } = page;
     asking.sendsSince = started;
-    const attempt = await this.#judge.attempt(request, turn, sender, asking.deadline, behind?.block);
+    const reminder = this.#asker.keepOpen(turn);
+    const sending = this.#judge.attempt(request, turn, sender, asking.deadline, behind?.block);
+    const attempt = await sending.finally(() => clearInterval(reminder));
     asking.sendsSince = undefined;
     return attempt;
   }
@@ -252,8 +259,7 @@ export class Turns<R extends PageRequest> {
     reply: Reply<T>,
   ): Promise<Loaded<R, T> | undefined> {
     const { sender, asking } = page;
-    const { turn, host, request, chain } = exchange;
-    const { report } = exchange.attempt;
+    const { turn, host, request, chain, report } = exchange;
     this.#hosts.learnFrom(exchange, reply, sender);
     const hop = await sender.follow?.(chain, reply);
     // If a redirect stays on its host, only its end shows whether that host serves this exit.
@@ -270,8 +276,13 @@ export class Turns<R extends PageRequest> {
       return { ...marked(reply, chain), download };
     }
     const mayCompare = isOddStatus(reply.status) && !sender.browser;
-    if (sender.defer) sender.defer(() => this.#finish(page, report));
-    else if (mayCompare) await this.#reportErrorPage(request, turn, report, sender, asking);
+    if (sender.defer) {
+      const reminder = this.#asker.keepOpen(turn);
+      sender.defer(() => {
+        clearInterval(reminder);
+        return this.#finish(page, report);
+      });
+    } else if (mayCompare) await this.#reportErrorPage(request, turn, report, sender, asking);
     else await this.#finish(page, report);
     return marked(reply, chain);
   }
@@ -282,22 +293,23 @@ export class Turns<R extends PageRequest> {
     page.next = [...exchange.chain, hop];
     aimAt(asking, hop);
     asking.idempotent = IDEMPOTENT_METHODS.includes(hop.method);
+    asking.credentials = this.#logins.hasCredentials(hop);
     await sender.place?.enter(asking.target, sender.signal);
     const retry = SAFE_METHODS.includes(exchange.request.method);
     const redirect = asking.target + new URL(hop.url).pathname.slice(0, MAX_PATH_LENGTH);
-    const fields = { id: page.turn.id, ...exchange.attempt.report, retry, target: asking.origin, redirect };
+    const fields = { id: page.turn.id, ...exchange.report, retry, target: asking.origin, redirect };
     page.turn = await this.#asker.ask(asking, fields).catch((error) => this.#asker.takeTurn(asking, error));
   }
 
   /** Discards a failed response, and lets the forwarder say how the page goes on. */
-  async #reject<T>(page: PageState<R, T>, { attempt, chain, challenge }: Exchange<R, T>): Promise<void> {
+  async #reject<T>(page: PageState<R, T>, { attempt, chain, challenge, report }: Exchange<R, T>): Promise<void> {
     await attempt.reply?.discard?.();
     page.sender.afterFailure?.();
     page.refused = { ...attempt, chain };
     page.isRefusalStale = false;
     if (attempt.block) page.blockPages++;
     await this.#reportAndAskAgain(page, page.refused, {
-      ...attempt.report,
+      ...report,
       block: attempt.block?.name,
       challenge,
       impatient: !page.sender.isOfCrawler && this.options.wait === undefined,
@@ -374,9 +386,9 @@ export class Turns<R extends PageRequest> {
     return Promise.race([this.#finish(page, report), sleep(LAST_REPORT_MS, undefined, { ref: false })]);
   }
 
-  /** Ends the turn. If this report is lost, the forwarder forgets the turn by itself, so the page does not fail. */
-  #finish<T>({ turn, sender }: PageState<R, T>, report: object = {}): Promise<Turn | undefined> {
-    return this.forwarder.turn({ id: turn.id, browser: sender.browser, ...report }).catch(() => undefined);
+  /** Ends the page's turn without asking for another one. */
+  #finish<T>({ turn, sender }: PageState<R, T>, report?: object): Promise<Turn | undefined> {
+    return this.#asker.finish(turn, report && { browser: sender.browser, ...report });
   }
 
   /** Ends the turn without a report, so that the page is given up with its last refusal. */
@@ -406,12 +418,11 @@ export class Turns<R extends PageRequest> {
    * which is carried out here. The program gets its page in any case.
    */
   async #reportErrorPage<T>(request: R, turn: Turn, report: object, sender: Sender<R, T>, asking: Asking) {
-    const offered = { idempotent: SAFE_METHODS.includes(request.method), ...OFFERS_CONTROL };
     const deadline = new Deadline(asking.target, COMPARISON_SECONDS);
     const comparing = { ...asking, deadline, signal: anySignal(sender.signal, deadline.signal) };
     let latestTurn = turn;
     try {
-      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, ...offered });
+      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, ...OFFERS_CONTROL });
       while (latestTurn.action === "Control") {
         const attempt = await this.#judge.control(request, latestTurn, sender, deadline);
         latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...attempt.report });
@@ -420,7 +431,7 @@ export class Turns<R extends PageRequest> {
       // A failed comparison is ignored, because the next error pages cause another one.
     }
     deadline.clear();
-    if (latestTurn.action !== "Stop") await this.forwarder.turn({ id: latestTurn.id }).catch(() => {});
+    if (latestTurn.action !== "Stop") await this.#asker.finish(latestTurn);
   }
 
   /**
