@@ -42,6 +42,8 @@ export interface Sender<R, T> {
   followsRedirects?: boolean;
   /** Recognises errors that say nothing about the exit or the site. They are thrown at once. */
   isLocal?(error: unknown): boolean;
+  /** Runs when an attempt has failed, before the page waits for its next turn. */
+  afterFailure?(): void;
   /** Takes over the report of a success. Until that is sent, the lease keeps its exit. */
   defer?(report: () => Promise<unknown>): void;
 }
@@ -54,6 +56,8 @@ export interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place
   origin: string;
   /** Whether that request may be sent twice. If not, the forwarder gives it no exit that is being tested. */
   idempotent?: boolean;
+  /** Whether it has a cookie or `Authorization`. */
+  credentials?: boolean;
   deadline: Deadline;
   beganAt: number;
   /** When the page stops waiting for a fallback pool. */
@@ -125,9 +129,11 @@ export interface Exchange<R, T> {
   /** Whether an earlier attempt at the page has failed. */
   followsFailure: boolean;
   attempt: Attempt<T>;
+  /** What the forwarder hears about the attempt. */
+  report: object;
   /** Whether the response is a challenge that can still be answered. */
   challenge?: boolean;
-  /** Whether the program has to answer that challenge, which is the case in a session. */
+  /** Whether the program has to answer that challenge, which is the case in a session without `raiseRefused`. */
   isForProgram?: boolean;
 }
 

@@ -30,7 +30,8 @@ import { Download } from "./download.js";
 import { Forwarder, LeaseError, type Turn } from "./forwarder.js";
 import { HostMemory } from "./host-memory.js";
 import { Judge, type Judgement } from "./judge.js";
-import { checkOptions, type LeaseOptions } from "./options.js";
+import { LoginSigns } from "./login-signs.js";
+import type { LeaseOptions } from "./options.js";
 import {
   type Asking,
   beginPage,
@@ -94,19 +95,21 @@ function addDetails(error: Error, message: string): void {
 
 /** Loads the pages of one `fetch`, crawler or browser context, with a turn from the forwarder for each request. */
 export class Turns<R extends PageRequest> {
-  readonly forwarder: Forwarder;
   readonly #asker: TurnAsker;
   readonly #hosts = new HostMemory<R>();
   readonly #judge: Judge;
+  readonly #logins = new LoginSigns();
+  /** Whether a block page that is given up is an error. Otherwise the program gets it, and may answer a challenge. */
+  readonly raisesRefused: boolean;
 
   constructor(
     readonly options: LeaseOptions,
-    readonly maxWaitingPages = MAX_WAITING_PAGES,
+    readonly forwarder = new Forwarder(options),
+    maxWaitingPages = MAX_WAITING_PAGES,
   ) {
-    checkOptions(options);
-    this.forwarder = new Forwarder(options);
     this.#asker = new TurnAsker(this.forwarder, options, maxWaitingPages);
     this.#judge = new Judge(options);
+    this.raisesRefused = options.raiseRefused ?? true;
   }
 
   /** Returns the known block that a response shows, unless the option `knownBlocks` is off. */
@@ -153,6 +156,7 @@ export class Turns<R extends PageRequest> {
     const { signal, place } = sender;
     aimAt(asking, first);
     asking.idempotent = IDEMPOTENT_METHODS.includes(first.method);
+    asking.credentials = this.#logins.hasCredentials(first);
     await place?.enter(asking.target, signal);
     const stall = setInterval(() => crawlLog.wait(asking.target), STALLED_MS).unref();
     const turn = await this.#asker.takeTurn(asking).catch((error) => {
@@ -198,6 +202,7 @@ export class Turns<R extends PageRequest> {
     let attempt = await this.#timedAttempt(page, request, started);
     if (this.#hosts.repeatsWithCookie(request, attempt, sender)) {
       // The forwarder hears only of the second response, so that it does not blame the exit for the first.
+      this.#logins.record(request, attempt);
       await pause(1000 * (attempt.report.retryAfterSeconds ?? 0), sender.signal);
       request = await this.#renew(request, sender, asking);
       attempt = await this.#timedAttempt(page, request, seconds());
@@ -209,16 +214,19 @@ export class Turns<R extends PageRequest> {
     const chain = [...planned.slice(0, -1), request];
     const address = addressOf(turn, this.forwarder.hasSession);
     const challenge = attempt.block && isChallenge(attempt.block) && !attempt.reply?.hasFailedChallenge;
-    const isForProgram = challenge && this.forwarder.hasSession;
+    const isForProgram = challenge && this.forwarder.hasSession && !this.raisesRefused;
     const sent = { turn, address, host, request, chain, started, isRepetition, followsFailure };
-    return { ...sent, attempt, challenge, isForProgram };
+    const report = { ...attempt.report, ...this.#logins.record(request, attempt) };
+    return { ...sent, attempt, report, challenge, isForProgram };
   }
 
   /** Makes an attempt in the page's turn. If it throws, `sendsSince` stays set, for the report of the interruption. */
   async #timedAttempt<T>(page: PageState<R, T>, request: R, started: number): Promise<Attempt<T>> {
     const { sender, asking, turn, behind } = page;
     asking.sendsSince = started;
-    const attempt = await this.#judge.attempt(request, turn, sender, asking.deadline, behind?.block);
+    const reminder = this.#asker.keepOpen(turn);
+    const sending = this.#judge.attempt(request, turn, sender, asking.deadline, behind?.block);
+    const attempt = await sending.finally(() => clearInterval(reminder));
     asking.sendsSince = undefined;
     return attempt;
   }
@@ -251,8 +259,7 @@ export class Turns<R extends PageRequest> {
     reply: Reply<T>,
   ): Promise<Loaded<R, T> | undefined> {
     const { sender, asking } = page;
-    const { turn, host, request, chain } = exchange;
-    const { report } = exchange.attempt;
+    const { turn, host, request, chain, report } = exchange;
     this.#hosts.learnFrom(exchange, reply, sender);
     const hop = await sender.follow?.(chain, reply);
     // If a redirect stays on its host, only its end shows whether that host serves this exit.
@@ -269,8 +276,13 @@ export class Turns<R extends PageRequest> {
       return { ...marked(reply, chain), download };
     }
     const mayCompare = isOddStatus(reply.status) && !sender.browser;
-    if (sender.defer) sender.defer(() => this.#finish(page, report));
-    else if (mayCompare) await this.#reportErrorPage(request, turn, report, sender, asking);
+    if (sender.defer) {
+      const reminder = this.#asker.keepOpen(turn);
+      sender.defer(() => {
+        clearInterval(reminder);
+        return this.#finish(page, report);
+      });
+    } else if (mayCompare) await this.#reportErrorPage(request, turn, report, sender, asking);
     else await this.#finish(page, report);
     return marked(reply, chain);
   }
@@ -281,21 +293,23 @@ export class Turns<R extends PageRequest> {
     page.next = [...exchange.chain, hop];
     aimAt(asking, hop);
     asking.idempotent = IDEMPOTENT_METHODS.includes(hop.method);
+    asking.credentials = this.#logins.hasCredentials(hop);
     await sender.place?.enter(asking.target, sender.signal);
     const retry = SAFE_METHODS.includes(exchange.request.method);
     const redirect = asking.target + new URL(hop.url).pathname.slice(0, MAX_PATH_LENGTH);
-    const fields = { id: page.turn.id, ...exchange.attempt.report, retry, target: asking.origin, redirect };
+    const fields = { id: page.turn.id, ...exchange.report, retry, target: asking.origin, redirect };
     page.turn = await this.#asker.ask(asking, fields).catch((error) => this.#asker.takeTurn(asking, error));
   }
 
   /** Discards a failed response, and lets the forwarder say how the page goes on. */
-  async #reject<T>(page: PageState<R, T>, { attempt, chain, challenge }: Exchange<R, T>): Promise<void> {
+  async #reject<T>(page: PageState<R, T>, { attempt, chain, challenge, report }: Exchange<R, T>): Promise<void> {
     await attempt.reply?.discard?.();
+    page.sender.afterFailure?.();
     page.refused = { ...attempt, chain };
     page.isRefusalStale = false;
     if (attempt.block) page.blockPages++;
     await this.#reportAndAskAgain(page, page.refused, {
-      ...attempt.report,
+      ...report,
       block: attempt.block?.name,
       challenge,
       impatient: !page.sender.isOfCrawler && this.options.wait === undefined,
@@ -372,9 +386,9 @@ export class Turns<R extends PageRequest> {
     return Promise.race([this.#finish(page, report), sleep(LAST_REPORT_MS, undefined, { ref: false })]);
   }
 
-  /** Ends the turn. If this report is lost, the forwarder forgets the turn by itself, so the page does not fail. */
-  #finish<T>({ turn, sender }: PageState<R, T>, report: object = {}): Promise<Turn | undefined> {
-    return this.forwarder.turn({ id: turn.id, browser: sender.browser, ...report }).catch(() => undefined);
+  /** Ends the page's turn without asking for another one. */
+  #finish<T>({ turn, sender }: PageState<R, T>, report?: object): Promise<Turn | undefined> {
+    return this.#asker.finish(turn, report && { browser: sender.browser, ...report });
   }
 
   /** Ends the turn without a report, so that the page is given up with its last refusal. */
@@ -390,7 +404,7 @@ export class Turns<R extends PageRequest> {
     const { reply, error, report, chain, block } = refused;
     const wasRetried = page.blockPages > 1;
     if (reply && block) return this.#giveUpBlock(marked(reply, chain, block), block, wasRetried, sender, asking);
-    if (reply && (reply.status >= 400 || this.options.raiseRefused === false)) return marked(reply, chain);
+    if (reply && (reply.status >= 400 || !this.raisesRefused)) return marked(reply, chain);
     if (reply) {
       const text = `your rule still says ${report.result} for this page of ${asking.target}, whose status is ${reply.status}`;
       throw new LeaseError("PageRefused", text);
@@ -404,12 +418,11 @@ export class Turns<R extends PageRequest> {
    * which is carried out here. The program gets its page in any case.
    */
   async #reportErrorPage<T>(request: R, turn: Turn, report: object, sender: Sender<R, T>, asking: Asking) {
-    const offered = { idempotent: SAFE_METHODS.includes(request.method), ...OFFERS_CONTROL };
     const deadline = new Deadline(asking.target, COMPARISON_SECONDS);
     const comparing = { ...asking, deadline, signal: anySignal(sender.signal, deadline.signal) };
     let latestTurn = turn;
     try {
-      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, ...offered });
+      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, ...OFFERS_CONTROL });
       while (latestTurn.action === "Control") {
         const attempt = await this.#judge.control(request, latestTurn, sender, deadline);
         latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...attempt.report });
@@ -418,21 +431,23 @@ export class Turns<R extends PageRequest> {
       // A failed comparison is ignored, because the next error pages cause another one.
     }
     deadline.clear();
-    if (latestTurn.action !== "Stop") await this.forwarder.turn({ id: latestTurn.id }).catch(() => {});
+    if (latestTurn.action !== "Stop") await this.#asker.finish(latestTurn);
   }
 
   /**
-   * Ends a page that has stayed a block page. The program may answer the challenge itself, so it gets the page that it
-   * would get without the table of blocks.
+   * Ends a page that has stayed a block page. A program that answers challenges gets the page that it would get without
+   * the table of blocks.
    */
   async #giveUpBlock<T>(loaded: Loaded<R, T>, block: Block, wasRetried: boolean, sender: Sender<R, T>, asking: Asking) {
     const { chain } = loaded;
     const request = chain.at(-1) as R;
     const host = hostOf(request.url);
     const extent = this.#hosts.hasServed(request) && !crawlLog.keepsRefusing(host) ? "somePages" : "everyExit";
-    if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? extent : "page", sender.browser);
-    if (this.options.raiseRefused) {
-      const text = `${host} answers this page with ${block.title} (${block.name})`;
+    const unretried = this.raisesRefused ? "failedPage" : "page";
+    if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? extent : unretried, sender.browser);
+    if (this.raisesRefused) {
+      const remedy = isChallenge(block) ? ". If your program answers challenges, set raiseRefused to false" : "";
+      const text = `${host} answers this page with ${block.title} (${block.name})${remedy}`;
       throw Object.assign(new LeaseError("PageRefused", text), { block: block.name });
     }
     const hop = await sender.follow?.(chain, loaded);
