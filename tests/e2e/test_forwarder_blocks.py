@@ -100,9 +100,7 @@ def test_only_a_client_that_opts_in_gets_a_turn_through_an_exit_outside_its_sess
         turns = [first]
         while turns[-1]["action"] != "Stop":
             latest = turns[-1]
-            report = {"httpStatus": 403, "block": "cloudflare-challenge", "control": True}
-            if opts_in and latest.get("anonymousControl"):
-                report["anonymousControl"] = True
+            report = {"httpStatus": 403, "block": "cloudflare-challenge", "frontPage": opts_in}
             turns.append(turn(id=latest["id"], **report))
     has_anonymous_turn = any(given.get("anonymous") for given in turns)
     assert has_anonymous_turn == opts_in

@@ -13,7 +13,7 @@ from crawling.system import TIMEOUT, wait_for
 from login_sites import require_login
 from test_forwarder_blocks import client
 
-COMPARES = {"control": True, "anonymousControl": True, "frontPage": True}
+COMPARES = {"frontPage": True}
 _names = count()
 
 

@@ -11,7 +11,6 @@ from random import Random
 
 from crawling.failures import answers
 from crawling.failures.answers import Answer
-from crawling.failures.cases import Share
 
 from .. import programs
 from ..scenario import Scenario
@@ -72,9 +71,18 @@ def _nonces(chance: Random) -> Scenario:
 
 def _cursor(chance: Random) -> Scenario:
     options = chance.choice([{}, {"session": "reader"}])
-    case = healthy_case(chance, f"keeps a cursor, with {options}", "10", pages=40)
-    case.random_errors = Share(0.3, answers.BAD_GATEWAY)
-    return Scenario.of(case, Cursor, threads=1, options=options)
+    case = healthy_case(chance, f"keeps a cursor, and fails up to five times in a row, with {options}", "10", pages=40)
+    scenario = Scenario.of(case, Cursor, threads=1, options=options)
+    failures = {url: chance.randint(1, 5) for url in scenario.urls[5::5]}
+
+    def override(request: Request, exit: str) -> Answer | None:
+        if not failures.get(request.url):
+            return None
+        failures[request.url] -= 1
+        return answers.BAD_GATEWAY
+
+    scenario.website.override = override
+    return scenario
 
 
 KINDS = seeded(

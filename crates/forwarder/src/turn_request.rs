@@ -1,7 +1,7 @@
 //! What a client says in a request to `/turn`, which docs/reference/protocol.md describes.
 //!
-//! A *turn* is the permission to send one request through one exit. A *control request* asks for a page that has worked
-//! before, to test an exit. A *hop* is a request that follows a redirect.
+//! A *turn* is the permission to send one request through one exit. A *control request* asks for the front page,
+//! to test an exit. A *hop* is a request that follows a redirect.
 //!
 //! A client can poll for its turn, so that a thousand waiting pages do not need a thousand sockets.
 
@@ -28,6 +28,8 @@ pub(crate) struct TurnRequest {
     pub(crate) next: Option<Destination>,
     /// The URL that the response redirects to, without its query. Its host is `next`.
     pub(crate) redirect: Option<String>,
+    /// The URL that a control request is redirected to, in the same form.
+    pub(crate) location: Option<String>,
     /// Whether the client understands the action `Wait`.
     pub(crate) can_wait: bool,
     /// Whether the body of the reported page is still arriving.
@@ -53,11 +55,7 @@ pub(crate) struct Response {
     /// Whether the client may answer that block page as a browser would.
     pub(crate) is_challenge: bool,
     /// Whether the client can send a control request.
-    pub(crate) has_control_page: bool,
-    /// Whether the client can send a control request through another exit, without its cookies and its login.
-    pub(crate) can_omit_login: bool,
-    /// Whether that request can be one for the front page of the host.
-    pub(crate) can_ask_for_front_page: bool,
+    pub(crate) can_send_control: bool,
     /// Whether the client can request the hop of a redirect again, without the requests that have led to it.
     pub(crate) can_repeat_hop: bool,
     /// Whether the request must not be repeated.
@@ -94,12 +92,6 @@ impl Response {
         self.is_challenge = is_challenge;
         self.result = Some(ReportResult::Banned);
         self.retry_after = None;
-    }
-
-    /// Whether the client can send the same harmless request through several exits. Clients without `frontPage` may send
-    /// another page through each exit, or repeat a PUT.
-    pub(crate) fn can_compare_exits(self) -> bool {
-        self.can_omit_login && self.can_ask_for_front_page && !self.is_of_browser
     }
 
     /// Classifies a response that has come from the site.

@@ -1,7 +1,7 @@
 //! Tests clients of the forwarder that take a *turn* for each request, as docs/reference/protocol.md describes.
 //!
 //! Such a client asks `/turn` before it sends a request, and reports the response there. The answer names an exit and an action:
-//! `Fetch` or `Retry` the page, `Stop`, or `Control`, which is a request for another page that shows whether the exit works at all.
+//! `Fetch` or `Retry` the page, `Stop`, or `Control`, which is a request for the front page that shows whether the exit works at all.
 //! The user name `account-7` is a sticky session, and a *crawl* is the traffic to one site without a session.
 //!
 //! Unless a test changes it, the pool has three proxies with five slots each, and an exit takes only one lease for the same
@@ -75,9 +75,9 @@ async fn fetch(
             response,
         });
         let id = text(&turn, "id");
-        // `control=true` says that this client can carry out `Control`. The report names no next page, so the answer is
+        // `frontPage=true` says that this client can carry out `Control`. The report names no next page, so the answer is
         // `Stop` when this page has succeeded or failed for good.
-        let report = format!("id={id}&{}&control=true", response.report_fields());
+        let report = format!("id={id}&{}&frontPage=true", response.report_fields());
         turn = forwarder.turn(user, &report).await;
     }
     requests
@@ -97,9 +97,10 @@ async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() 
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
     let other = site(2).await;
-    // The site forbids each page on all exits. The first page takes three attempts and later ones
-    // only two, also for the session, which shares what the crawl has learned about the host.
-    for (user, attempts) in [(ANONYMOUS, 3), (ANONYMOUS, 2), ("account-7", 2)] {
+    // After a good page, the site forbids each page on all exits. The first of these takes all six
+    // attempts and later ones only two, also for the session, which shares what the crawl has learned.
+    exit_of_one_page(&forwarder, shop).await;
+    for (user, attempts) in [(ANONYMOUS, 6), (ANONYMOUS, 2), ("account-7", 2)] {
         let forbids = |action: &str, _: &str| if action == "Control" { OK } else { FORBIDDEN };
         let requests = fetch(&forwarder, user, shop, forbids).await;
         let forbidden = requests

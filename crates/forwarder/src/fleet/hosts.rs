@@ -14,7 +14,7 @@ use lease_client::BlockName;
 use parking_lot::Mutex;
 
 use crate::destination::Destination;
-use crate::retry::{Host, RETRY_DEADLINE};
+use crate::retry::{Attempt, Host, RETRY_DEADLINE};
 use crate::turn_request::MAX_PATIENCE;
 use crate::user::Selection;
 
@@ -29,6 +29,15 @@ pub(super) struct HostRecord {
     pub(super) next_report: f64,
     /// When a request for it last failed at a proxy.
     pub(super) proxy_failed_at: f64,
+    /// Whether a GET has got a page. Only then are control requests worth sending.
+    pub(super) has_served_get: bool,
+}
+
+impl HostRecord {
+    pub(super) fn note_response(&mut self, attempt: &Attempt) {
+        let is_page = attempt.status == Some(200) && !attempt.is_robots_txt;
+        self.has_served_get |= is_page && !attempt.is_post;
+    }
 }
 
 /// A record that all pages of an origin share. It is locked before the table of the fleet, and never after it.
@@ -81,6 +90,7 @@ impl Hosts {
                 rule: Host::new(patience.as_secs_f64()),
                 next_report: 0.0,
                 proxy_failed_at: f64::NEG_INFINITY,
+                has_served_get: false,
             }))
         });
         Arc::clone(record)

@@ -24,7 +24,7 @@ use crate::user::parse_site;
 const MAX_BODY_BYTES: usize = 8 * 1024;
 const MAX_CRAWL_CHARS: usize = 64;
 const UNKNOWN_REPORT_FIELD: &str = "unknown field: /report has result, block, target, exit, port, httpStatus and retryAfterSeconds";
-const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, frontPage, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop, wait, stream, running, crawl, rotate, requestsPerProxy, patience, credentials and setsCookie";
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, frontPage, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, location, hop, wait, stream, running, crawl, rotate, requestsPerProxy, patience, credentials and setsCookie";
 
 /// The two paths whose requests become a [`Report`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -181,16 +181,17 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "retryAfterSeconds" => response.retry_after = Some(parse_seconds(&value)?),
             "block" => response.block = Some(parse_block(&value)?),
             "challenge" => challenge = Some(flag()?),
-            "control" => response.has_control_page = flag()?,
-            "anonymousControl" => response.can_omit_login = flag()?,
-            "frontPage" => response.can_ask_for_front_page = flag()?,
+            "frontPage" => response.can_send_control = flag()?,
+            // The clients of the last release send these two beside `frontPage`.
+            "control" | "anonymousControl" => {},
             "retry" => response.is_last_attempt = !flag()?,
             "idempotent" => response.is_post = !flag()?,
             "robotsTxt" => response.is_robots_txt = flag()?,
             "badCertificate" => response.is_bad_certificate = flag()?,
             "cutOff" => response.is_cut_off = flag()?,
             "impatient" => response.is_impatient = flag()?,
-            "redirect" => request.redirect = value.split(['?', '#']).next().map(str::to_owned),
+            "redirect" => request.redirect = without_query(&value),
+            "location" => request.location = without_query(&value),
             "hop" => response.can_repeat_hop = flag()?,
             "wait" => request.can_wait = flag()?,
             "stream" => request.is_streaming = flag()?,
@@ -216,6 +217,10 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
     }
     check_turn(&request)?;
     Ok(request)
+}
+
+fn without_query(url: &str) -> Option<String> {
+    url.split(['?', '#']).next().map(str::to_owned)
 }
 
 /// Reads the target of a turn, which is a host or a URL. Without a scheme, it means HTTPS.
@@ -375,7 +380,7 @@ mod tests {
             ("", "ask for a turn"),
             ("target=a.example&httpStatus=200", "with the id="),
             ("id=1&id=2", "twice"),
-            ("id=1&control=yes", "control must be true or false"),
+            ("id=1&frontPage=yes", "frontPage must be true or false"),
             (
                 "id=1&httpStatus=302&redirect=a.example/b",
                 "its host in target",

@@ -354,9 +354,9 @@ impl Requests<'_> {
             // Read the body now, because its connection closes if the lease leaves this exit during the retries.
             answer.response.body_mut().read_if_small().await;
         }
-        if let AfterFirstAttempt::TestWithoutLogin(same_exit) = next {
+        if let AfterFirstAttempt::TestFrontPage(same_exit) = next {
             // Only the result of this test is reported. The client never gets its response.
-            let mut anonymous = forwarding.without_login();
+            let mut anonymous = forwarding.front_page();
             let tested = Box::pin(self.send(same_exit, to, None, &mut anonymous)).await;
             report = self.describe(&tested);
             if let Ok(mut answer) = tested {

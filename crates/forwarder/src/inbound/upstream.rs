@@ -113,12 +113,20 @@ impl Forwarding {
         LOGIN_HEADERS.iter().any(|name| headers.contains_key(name))
     }
 
-    /// Returns the same request without its cookies and its `Authorization`. Call it only for a request without a body.
-    pub(super) fn without_login(&self) -> Self {
+    /// Returns a GET of the site's front page, with only the headers that describe the client. Call it
+    /// only for a request without a body.
+    pub(super) fn front_page(&self) -> Self {
         let mut head = self.head.clone();
-        for name in LOGIN_HEADERS {
-            head.headers.remove(name);
-        }
+        head.method = http::Method::GET;
+        head.uri = Uri::from_static("/");
+        let kept = self
+            .head
+            .headers
+            .iter()
+            .filter(|(name, _)| describes_client(name));
+        head.headers = kept
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
         Self {
             head,
             body: None,
@@ -378,4 +386,11 @@ impl Upstream {
             is_new: true,
         })
     }
+}
+
+/// Whether a control request copies this header. Any other one may carry a login.
+fn describes_client(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    let names = ["user-agent", "accept", "accept-encoding", "accept-language"];
+    names.contains(&name) || name.starts_with("sec-ch-ua") || name.starts_with("sec-fetch-")
 }

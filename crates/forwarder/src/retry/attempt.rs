@@ -1,7 +1,7 @@
 //! Describes one request for the *rule for failures*, which decides what has caused a failure and whether to retry.
 //!
 //! A *page* is one URL with all attempts at it. A *streak* is a run of failures without a success in between. A *control
-//! request* asks the same exit for a page that has worked before, and a *control CONNECT* asks its proxy for a tunnel to
+//! request* asks the same exit for the front page, and a *control CONNECT* asks its proxy for a tunnel to
 //! the target of its health check. A *comparison* sends one request without the login through the crawl's exit and through
 //! others. Times are seconds of a monotonic clock.
 

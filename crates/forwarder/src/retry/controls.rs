@@ -115,7 +115,12 @@ impl Controls {
 
     /// Compares the two answers through the exit of the attempt. Each failure postpones the next
     /// such test.
-    pub(crate) fn weigh(&mut self, attempt: &Attempt, front: &Attempt, missing: &Attempt) -> Opinion {
+    pub(crate) fn weigh(
+        &mut self,
+        attempt: &Attempt,
+        front: &Attempt,
+        missing: &Attempt,
+    ) -> Opinion {
         if missing.kind == Kind::Ok {
             return if front.kind == Kind::Ok {
                 Opinion::Agrees

@@ -1,8 +1,8 @@
 //! Decides where a retry begins if a request has failed behind a redirect.
 //!
 //! A *hop* is the request that follows a redirect. It is better to repeat only the hop, because the first URL may work only
-//! once, or have an effect. A *free* retry uses none of the page's retries. A *control request* asks the same exit for a
-//! page that has worked before.
+//! once, or have an effect. A *free* retry uses none of the page's retries. A *control request* asks the same exit for
+//! the front page.
 
 use super::attempt::{Attempt, MAX_PAUSE};
 use super::backoff::backoff;

@@ -6,7 +6,7 @@
 //!
 //! A crawl *keeps its exit* if it has a session or may have logged in, and its `Tie` says what a move would cost it. A
 //! *streak* is a run of failures without a success in between. An *error page* is a response with a status such as 451,
-//! which the program gets although it may be a refusal. A *control page* is one that has worked before.
+//! which the program gets although it may be a refusal.
 
 use super::attempt::{Attempt, Kind, MAX_PAUSE, OtherLeases, PATIENCE, SUSPECT_STREAK, Tie};
 use super::backoff::LeaseBackoff;

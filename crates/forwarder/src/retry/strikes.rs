@@ -84,7 +84,8 @@ impl Strikes {
         }
         let with_same_status =
             count(self.counted(host).filter(|it| it.status == attempt.status)) + 1;
-        self.enough_with_status(host, attempt).is_some_and(|enough| with_same_status >= enough)
+        self.enough_with_status(host, attempt)
+            .is_some_and(|enough| with_same_status >= enough)
     }
 
     /// Whether the exit of the last strike has served other pages since, which makes a control request unnecessary.

@@ -3,8 +3,8 @@
 //! `Retries::examine` chooses the first finding that applies, in the order below.
 //!
 //! A *page* is one URL with all attempts at it, and a *streak* is a run of failures without a success in between. A
-//! *strike* is a failure that may be due to the page or to its exit. A *control request* asks the same exit for a page that
-//! has worked before. A *comparison* sends one request through several exits, and a *cut* is a request without a response.
+//! *strike* is a failure that may be due to the page or to its exit. A *control request* asks the same exit for the front
+//! page. A *comparison* sends one request through several exits, and a *cut* is a request without a response.
 //! A *flaky* host has recently refused good pages.
 
 /// Whose fault a failed attempt is.
@@ -43,7 +43,7 @@ pub(super) enum Finding {
     RefusedKeptAddress,
 
     // Nothing can tell the exit from the page. Either no tunnel to the host opens, or it has a streak of at least two
-    // failures and has served no page that a control request could repeat.
+    // failures and has served no page, or its control requests prove nothing.
     /// It has never worked, an exit that opened no tunnel to it has since served another host, and retries are left.
     UnreachableHost,
     /// It answers 429 or a 503 that is worth a wait, or has worked before and has now tripped its circuit breaker.

@@ -13,12 +13,11 @@ import (
 	"time"
 )
 
-type turn struct{ Action, ID, User string }
+type turn struct{ Action, ID, User, Path string }
 
 type crawler struct {
 	user      string
 	transport *http.Transport
-	goodPages map[string]string // by origin, for control requests
 }
 
 func through(user string) *http.Transport {
@@ -44,9 +43,9 @@ func ask(fields url.Values) (next turn, err error) {
 }
 
 // send makes one request through the exit of a turn, and fills in the report.
-func (c *crawler) send(page, user string, report url.Values) (body []byte, err error) {
-	if user != c.user {
-		c.user, c.transport = user, through(user)
+func (c *crawler) send(page string, next turn, report url.Values) (body []byte, err error) {
+	if next.User != c.user {
+		c.user, c.transport = next.User, through(next.User)
 	}
 	response, err := (&http.Client{Transport: c.transport, Timeout: time.Minute}).Get(page)
 	if err == nil {
@@ -75,11 +74,11 @@ func (c *crawler) fetch(page string) (body []byte, pageErr error) {
 	origin := address.Scheme + "://" + address.Host
 	next, err := ask(url.Values{"target": {origin}})
 	for restarts := 0; err == nil && next.Action != "Stop"; {
-		report := url.Values{"id": {next.ID}, "control": {strconv.FormatBool(c.goodPages[origin] != "")}}
+		report := url.Values{"id": {next.ID}, "frontPage": {"true"}}
 		if next.Action == "Control" {
-			c.send(c.goodPages[origin], next.User, report)
-		} else if body, pageErr = c.send(page, next.User, report); pageErr == nil {
-			c.goodPages[origin] = page
+			c.send(origin+next.Path, next, report) // Without a path, this is the front page.
+		} else {
+			body, pageErr = c.send(page, next, report)
 		}
 		next, err = ask(report)
 		if pageErr == nil {
@@ -98,7 +97,7 @@ func (c *crawler) fetch(page string) (body []byte, pageErr error) {
 }
 
 func main() {
-	c := crawler{goodPages: map[string]string{}}
+	var c crawler
 	for _, page := range os.Args[1:] {
 		if body, err := c.fetch(page); err != nil {
 			log.Println(page, err)

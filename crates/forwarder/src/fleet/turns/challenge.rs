@@ -2,7 +2,7 @@
 //!
 //! A session keeps its exit, so its program can answer a challenge, and usually gets the challenge at once. But if other
 //! exits are not challenged, the challenge is really a ban of this exit. To find that out, the client sends a *control
-//! request* through other exits, which is a request for a page that has worked before.
+//! request* through other exits.
 //!
 //! `Attempts` is the state of one page that a client loads through `/turn`, and `Reported` is one of its requests.
 //!
@@ -10,7 +10,6 @@
 
 use lease_client::ReportResult;
 
-use super::comparison::TestPage;
 use super::{Attempts, Reported};
 use crate::fleet::usage::Usage;
 use crate::retry::{Attempt, DEFAULT_RETRIES, Kind, SUSPECT_STREAK};
@@ -50,11 +49,7 @@ impl Attempts {
         } else {
             DEFAULT_RETRIES + 1
         };
-        let other_exits = if response.can_omit_login {
-            self.test_other_exits(usage).await?
-        } else {
-            OtherExits::Unavailable
-        };
+        let other_exits = self.test_other_exits(usage).await?;
         Some(match other_exits {
             OtherExits::Challenged => false,
             OtherExits::NotChallenged => true,
@@ -62,11 +57,11 @@ impl Attempts {
         })
     }
 
-    /// Has the client send a control request without its login through other exits than that of `usage`.
+    /// Has the client send a control request through other exits than that of `usage`.
     async fn test_other_exits(&mut self, usage: &Usage) -> Option<OtherExits> {
         let is_good = |answer: &Attempt| answer.kind == Kind::Ok;
         let answers = self
-            .ask_other_exits(usage, TestPage::OfCrawl, is_good)
+            .ask_other_exits(usage, self.control_page(), is_good)
             .await?;
         Some(if answers.iter().any(is_good) {
             OtherExits::NotChallenged

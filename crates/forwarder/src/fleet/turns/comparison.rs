@@ -1,6 +1,6 @@
 //! Finds out whether a crawl whose exit keeps failing should move to another one.
 //!
-//! In this *comparison*, the client sends the same request without its login through other exits and through its own. `own`
+//! In this *comparison*, the client sends the same control request through other exits and through its own. `own`
 //! is always the crawl's own exit, and `last` is the request that has failed there. A method returns `None` if the client
 //! has gone.
 //!
@@ -15,21 +15,12 @@ use super::{Attempts, Reported, TurnPurpose};
 use crate::fleet::pace::take_turn;
 use crate::fleet::usage::Usage;
 use crate::plan::{Connection, RouteKey};
-use crate::retry::{Attempt, Kind, does_better, needs_comparison};
+use crate::retry::{Attempt, ControlPage, Kind, does_better, needs_comparison};
 
 /// The most other exits that are tested.
 const TESTED_EXITS: usize = 5;
 /// The longest wait for each of them.
 const WAIT_FOR_EXIT: Duration = Duration::from_secs(3);
-
-/// What the client requests without its login.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum TestPage {
-    /// A page of the crawl that has worked before. If there is none, it is the page that has failed.
-    OfCrawl,
-    /// The front page, which a site may show even to an exit that it has banned.
-    Front,
-}
 
 impl Attempts {
     /// Compares the exits after a response with a status such as 451. The client has kept that response, so only its next
@@ -84,7 +75,7 @@ impl Attempts {
         // If another exit gets an error page too, further exits would only get the same.
         let is_enough =
             |other: &Attempt| other.kind == Kind::Ok || does_better(other, &last.attempt);
-        for page in choose_pages(last) {
+        for page in [ControlPage::Front, ControlPage::Missing] {
             let answers = self.ask_other_exits(own, page, is_enough).await?;
             let Some(better) = answers.last().filter(|it| does_better(it, &last.attempt)) else {
                 // No other exit does better. The next test page is worth a try only if the site is up.
@@ -98,14 +89,9 @@ impl Attempts {
             if !wait_for_control(own, last).await {
                 break;
             }
-            let own_answer = self
-                .hand_over(own, TurnPurpose::AnonymousControl(page))
-                .await?;
+            let own_answer = self.hand_over(own, TurnPurpose::Comparison(page)).await?;
             if does_better(better, &own_answer.attempt) {
                 return Some(true);
-            }
-            if page == TestPage::OfCrawl {
-                break;
             }
         }
         Some(false)
@@ -116,7 +102,7 @@ impl Attempts {
     pub(super) async fn ask_other_exits(
         &mut self,
         own: &Usage,
-        page: TestPage,
+        page: ControlPage,
         is_enough: impl Fn(&Attempt) -> bool,
     ) -> Option<Vec<Attempt>> {
         let fleet = Arc::clone(&self.fleet);
@@ -143,7 +129,7 @@ impl Attempts {
             if !is_new {
                 continue;
             }
-            let purpose = TurnPurpose::AnonymousControl(page);
+            let purpose = TurnPurpose::Comparison(page);
             let answer = self.hand_over(&other, purpose).await?.attempt;
             let ends_search = is_enough(&answer);
             answers.push(answer);
@@ -152,18 +138,5 @@ impl Attempts {
             }
         }
         Some(answers)
-    }
-}
-
-/// Returns the test pages in the order in which they are tried. The page that has failed comes last, because it may be a
-/// link that works only once.
-fn choose_pages(last: &Reported) -> Vec<TestPage> {
-    let response = last.report.response;
-    if response.has_control_page {
-        vec![TestPage::OfCrawl, TestPage::Front]
-    } else if response.is_post {
-        vec![TestPage::Front]
-    } else {
-        vec![TestPage::Front, TestPage::OfCrawl]
     }
 }

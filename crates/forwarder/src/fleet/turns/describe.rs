@@ -4,14 +4,14 @@
 //! keeps the rate of that exit's lease. The answer's `user` is the proxy user name that leads to this exit. Fields that
 //! are null are left out later, except for `exitIP`.
 
-use lease_client::Pacer;
+use lease_client::{LeaseClient, Pacer};
 use serde_json::{Value, json};
 
-use super::comparison::TestPage;
 use super::{Attempts, TurnPurpose};
 use crate::fleet::exit::{GENERATION_MARK, PAID_PAGE_MARK};
 use crate::fleet::usage::Usage;
 use crate::plan::Bottleneck;
+use crate::retry::ControlPage;
 use crate::user::EXIT_KEY;
 
 impl Attempts {
@@ -22,13 +22,15 @@ impl Attempts {
         purpose: TurnPurpose<'_>,
         generation: u32,
     ) -> Value {
-        let action = match purpose {
-            TurnPurpose::Fetch => "Fetch",
-            TurnPurpose::Retry => "Retry",
-            TurnPurpose::Follow => "Follow",
-            TurnPurpose::Control(_) | TurnPurpose::AnonymousControl(_) => "Control",
+        let (action, control_page) = match purpose {
+            TurnPurpose::Fetch => ("Fetch", None),
+            TurnPurpose::Retry => ("Retry", None),
+            TurnPurpose::Follow => ("Follow", None),
+            TurnPurpose::Control(page, _) | TurnPurpose::Comparison(page) => {
+                ("Control", Some(page))
+            },
         };
-        let is_control = action == "Control";
+        let is_control = control_page.is_some();
         let exit = &usage.visit.exit;
         let name = exit.name();
         let mut user = match generation {
@@ -61,8 +63,9 @@ impl Attempts {
             "hop": matches!(purpose, TurnPurpose::Follow).then_some(true),
             // Clients of 0.8.0 send `anonymousControl` only after they have seen it here.
             "anonymousControl": (!is_control).then_some(true),
-            "anonymous": matches!(purpose, TurnPurpose::AnonymousControl(_)).then_some(true),
-            "frontPage": matches!(purpose, TurnPurpose::AnonymousControl(TestPage::Front)).then_some(true),
+            "anonymous": is_control.then_some(true),
+            "frontPage": is_control.then_some(true),
+            "path": (control_page == Some(ControlPage::Missing)).then(missing_path),
         })
     }
 
@@ -85,4 +88,9 @@ impl Attempts {
             Bottleneck::Login => json!({"by": "Login"}),
         })
     }
+}
+
+/// Returns a path that does not exist. It is new each time, so that no cache answers for the site.
+fn missing_path() -> String {
+    LeaseClient::new_name().replace("px-", "/")
 }

@@ -6,7 +6,7 @@
 //! `Reported::attempt`, so each piece of evidence is written there before the rule is asked.
 //!
 //! A failure may be due to the page or to the exit. A *control request* tells the two apart: it asks the same exit for
-//! a page that has worked before. A *streak* is a run of failures without a success in between. The `Owner` of a
+//! the front page. A *streak* is a run of failures without a success in between. The `Owner` of a
 //! decision says whose fault a failure is.
 
 use std::pin::pin;
@@ -14,7 +14,7 @@ use std::pin::pin;
 use crawl_api::lease::SessionPolicy;
 use lease_client::Pacer;
 
-use super::{Attempts, Reported, TurnPurpose};
+use super::{Attempts, Reported};
 use crate::fleet::control_connect::control_connect;
 use crate::fleet::pace::LOOK_INTERVAL;
 use crate::fleet::usage::Usage;
@@ -29,17 +29,14 @@ impl Attempts {
         let needs_control = self
             .retries
             .needs_control(&self.host.lock().rule, &last.attempt);
-        let control = if needs_control && wait_for_control(&mut usage, last).await {
-            self.log_decision(
-                last,
-                "asks for a control request, because the page or the exit may be to blame",
-            );
-            Some(self.hand_over(&usage, TurnPurpose::Control(last)).await?)
-        } else {
+        let mut control = None;
+        if needs_control {
+            control = Box::pin(self.test_exit(&mut usage, last)).await?;
+        }
+        if control.is_none() {
             // The exit may have begun to pause during the tests, or during the wait for the control request.
             last.attempt.is_pausing = last.has_paused();
-            None
-        };
+        }
         // This adds the lease to `tried`, so it comes before `other_leases` counts that list.
         self.note_failure(last);
         if let Some(control) = &control {

@@ -12,6 +12,7 @@ mod blame;
 mod challenge;
 mod client;
 mod comparison;
+mod control;
 mod count;
 mod describe;
 mod explain;
@@ -148,7 +149,7 @@ fn start_page(
         crawl: request.crawl.clone(),
         patience: request.patience,
         first: to.clone(),
-        was_redirected: request.redirect.is_some(),
+        redirected_to: request.redirect.clone(),
         is_post: request.response.is_post,
         to,
         host,
@@ -195,8 +196,8 @@ struct Attempts {
     patience: Option<Duration>,
     /// The origin of the page's first URL.
     first: Destination,
-    /// Whether that URL is itself the target of a redirect, whose request must not be repeated.
-    was_redirected: bool,
+    /// That URL, if it is itself the target of a redirect whose request must not be repeated.
+    redirected_to: Option<String>,
     /// Whether the client has asked for the turn with `idempotent=false`.
     is_post: bool,
     /// Where the present request goes.
@@ -252,6 +253,7 @@ impl Attempts {
             Err(refusal) => return self.client.refuse(refusal),
         };
         if last.attempt.kind == retry::Kind::Ok {
+            self.host.lock().note_response(&last.attempt);
             self.succeed(&last).await;
             if last.report.is_streaming {
                 return Box::pin(self.follow_stream(usage)).await;

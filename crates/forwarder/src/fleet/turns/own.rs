@@ -29,9 +29,9 @@ const RETRY_TIME: Duration = Duration::from_secs(3);
 pub(crate) enum AfterFirstAttempt {
     Respond,
     Retry,
-    /// The page may fail only for this account. So the request is retried only if it also fails without its login
+    /// The page may fail only for this account. So the request is retried only if the front page also fails
     /// through the same exit. The selection leads to that exit.
-    TestWithoutLogin(Selection),
+    TestFrontPage(Selection),
 }
 
 /// The turns of one request. Call [`Self::begin`] once, after the first attempt. Unless that says to respond, call
@@ -115,7 +115,7 @@ impl OwnTurns {
             return AfterFirstAttempt::Retry;
         }
         match same_exit {
-            Some(same_exit) => AfterFirstAttempt::TestWithoutLogin(same_exit),
+            Some(same_exit) => AfterFirstAttempt::TestFrontPage(same_exit),
             None => AfterFirstAttempt::Respond,
         }
     }

@@ -2,10 +2,10 @@
 //! for the page.
 //!
 //! A client would take a 402 for a success, so the forwarder *hides* it behind an error of its own. The client then sends
-//! *control requests*, which ask the same exit for a page that has worked before. If they succeed, the 402 is the site's,
+//! *control requests*, which ask the same exit for the front page. If they succeed, the 402 is the site's,
 //! and the next attempt passes it on.
 //!
-//! If no control request is possible, as before the first good page or in a browser, the proxy is blamed.
+//! If no control request is possible, as before the first good page, the proxy is blamed.
 
 use super::judge::wait_for_control;
 use super::{Attempts, Reported, TurnPurpose};
@@ -36,7 +36,8 @@ impl Attempts {
         if !has_turn {
             return Some(false);
         }
-        let control = self.hand_over(usage, TurnPurpose::Control(last)).await?;
+        let purpose = TurnPurpose::Control(self.control_page(), last);
+        let control = self.hand_over(usage, purpose).await?;
         let works = control.attempt.kind == Kind::Ok;
         if works {
             self.log_decision(

@@ -13,14 +13,13 @@ use lease_client::{Grant, Pacer, Turn};
 use serde_json::{Value, json};
 
 use super::Attempts;
-use super::comparison::TestPage;
 use crate::destination::Destination;
 use crate::fleet::exit::Exit;
 use crate::fleet::hosts::SharedHost;
 use crate::fleet::turn_record::SeenFailure;
 use crate::fleet::usage::Usage;
 use crate::plan::{Keeping, LeaseId};
-use crate::retry::{Attempt, Kind};
+use crate::retry::{Attempt, ControlPage, Kind};
 use crate::turn_request::{Response, TurnRequest};
 
 /// What the client is to request in a turn.
@@ -30,10 +29,10 @@ pub(super) enum TurnPurpose<'a> {
     Retry,
     /// The URL to which the last response has redirected.
     Follow,
-    /// A page that has worked before, which shows whether the exit is to blame for this failure.
-    Control(&'a Reported),
-    /// A request that compares exits, and so must not show the session's login.
-    AnonymousControl(TestPage),
+    /// A control request, which shows whether the exit is to blame for this failure.
+    Control(ControlPage, &'a Reported),
+    /// A control request that compares exits.
+    Comparison(ControlPage),
 }
 
 /// How a request has ended, according to both the client and the forwarder.
@@ -45,7 +44,7 @@ struct Outcome {
     is_block: bool,
     /// Whether a redirect has led to the page's present request.
     was_redirected: bool,
-    /// Whether that is so, and this response is a redirect too.
+    /// Whether this is a control request that was redirected to the same URL.
     is_redirected_too: bool,
 }
 
@@ -141,7 +140,7 @@ impl Attempts {
         };
         self.fleet.monitor.count_report(result);
         let has_hidden_402 = seen_failure.as_ref().is_some_and(|it| it.may_be_paid_page);
-        let outcome = self.find_outcome(response, seen_failure, purpose);
+        let outcome = self.find_outcome(&report, seen_failure, purpose);
         let at = self.fleet.clock.elapsed();
         let grant = exit.grant();
         let mut attempt = self.build_attempt(usage, &grant, response, &outcome, began_at, at);
@@ -150,7 +149,7 @@ impl Attempts {
             attempt.has_login = true;
         }
         // A request that only compares exits neither ends nor extends the exit's streak of failures.
-        if !matches!(purpose, TurnPurpose::AnonymousControl(_)) {
+        if !matches!(purpose, TurnPurpose::Comparison(_)) {
             attempt.streak = exit.turns.lock().update_streak(&self.to.domain, &attempt);
         }
         let reported = Reported {
@@ -183,15 +182,19 @@ impl Attempts {
     /// Works out how a request has ended. A failure that the forwarder has seen itself says more than the client's report.
     fn find_outcome(
         &self,
-        response: Response,
+        report: &TurnRequest,
         seen_failure: Option<SeenFailure>,
         purpose: TurnPurpose<'_>,
     ) -> Outcome {
-        let was_redirected = self.was_redirected || !self.redirects.is_empty();
-        let is_redirected_too =
-            was_redirected && matches!(response.status, Some(301..=303 | 307 | 308));
-        // If a page that has worked is now redirected too, it has probably met the same refusal as the page that has failed.
-        let same_refusal = if is_redirected_too && let TurnPurpose::Control(failed) = purpose {
+        let response = report.response;
+        let redirected_to = match self.redirects.last() {
+            Some(last) => &last.report.redirect,
+            None => &self.redirected_to,
+        };
+        let was_redirected = redirected_to.is_some();
+        let is_redirected_too = was_redirected && report.location == *redirected_to;
+        // If the control request is redirected to the URL that has failed, it would fail in the same way.
+        let same_refusal = if is_redirected_too && let TurnPurpose::Control(_, failed) = purpose {
             Some(failed)
         } else {
             None
@@ -253,6 +256,7 @@ impl Attempts {
         let is_known_host = has_rate || (grant.host_has_worked && is_own_host);
         // Without TLS, a proxy may answer like this for a closed port, of which the server knows nothing.
         let may_be_closed = self.to.is_plain && matches!(outcome.status, Some(502 | 504));
+        let has_served_get = self.host.lock().has_served_get;
         Attempt {
             exit: exit_name,
             kind: outcome.kind,
@@ -272,10 +276,10 @@ impl Attempts {
             is_gateway,
             has_session: self.selection.session.is_some(),
             has_login: response.is_challenge && self.fleet.config.keeps_one_exit(),
-            can_omit_login: response.can_compare_exits(),
+            can_omit_login: response.can_send_control,
             has_rate,
             host_has_worked: is_known_host && !may_be_closed,
-            has_control_page: response.has_control_page,
+            has_control_page: response.can_send_control && has_served_get,
             has_fallback: !grant.fallback_pools.is_empty(),
             may_repeat: !response.is_last_attempt,
             dead_hosts: self.fleet.hosts.lock().count_dead(ended_at.as_secs_f64()),

@@ -169,8 +169,7 @@ async fn the_server_may_move_a_session_only_if_its_client_cannot_compare_exits()
         let turn = post(&fleet, Some(SESSION), ask_for_turn()).await.unwrap();
         let mut report = about(&turn, Some(429));
         report.can_wait = true;
-        report.response.can_omit_login = can_compare;
-        report.response.can_ask_for_front_page = can_compare;
+        report.response.can_send_control = can_compare;
         post(&fleet, Some(SESSION), report).await.unwrap();
         let refusal = loop {
             let body = bodies.recv().await.unwrap();

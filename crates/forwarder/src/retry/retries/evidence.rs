@@ -60,14 +60,21 @@ impl Retries {
 
     /// Whether to ask for a missing page too, because too much depends on a front page that may
     /// mislead.
-    pub(crate) fn needs_second_opinion(&self, host: &Host, attempt: &Attempt, control: &Attempt) -> bool {
+    pub(crate) fn needs_second_opinion(
+        &self,
+        host: &Host,
+        attempt: &Attempt,
+        control: &Attempt,
+    ) -> bool {
         let controls = &host.controls;
         if !controls.may_ask_missing_page(control.ended) {
             return false;
         }
         if control.kind != Kind::Ok {
             // The page would be retried for minutes.
-            return control.has_response() && !controls.was_served() && self.failures >= DEFAULT_RETRIES;
+            return control.has_response()
+                && !controls.was_served()
+                && self.failures >= DEFAULT_RETRIES;
         }
         if controls.clears_exit(attempt) || !self.strikes.would_be_last(host, attempt) {
             return false;

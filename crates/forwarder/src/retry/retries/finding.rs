@@ -115,8 +115,7 @@ impl Retries {
             return Finding::BusyHost;
         }
         // A user who has lowered the retries wants no more attempts than that.
-        let may_exceed_retries =
-            self.limit >= DEFAULT_RETRIES && !attempt.is_post;
+        let may_exceed_retries = self.limit >= DEFAULT_RETRIES && !attempt.is_post;
         if may_exceed_retries
             && let Some(finding) = find_reason_to_go_on(host, attempt, is_new_exit)
         {
@@ -132,8 +131,7 @@ impl Retries {
     /// Returns the finding for a strike, which must be among `self.strikes` already.
     fn examine_strike(&self, host: &mut Host, attempt: &Attempt, evidence: Evidence) -> Finding {
         // If a control request is possible, the page is not given up before something has shown that others work.
-        let misses_control =
-            attempt.has_control_page && !evidence.others_work;
+        let misses_control = attempt.has_control_page && !evidence.others_work;
         if evidence.is_last_strike && !misses_control {
             if self.strikes.all().len() == 1 {
                 return Finding::OnlyStrike;

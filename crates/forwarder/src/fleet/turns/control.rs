@@ -1,0 +1,85 @@
+//! Has the client test the exit of a failed attempt with a control request.
+//!
+//! The rule for failures says which page that asks for, and what its answer proves. The Python
+//! client does the same in `_page/control.py`. A method returns `None` if the client has gone.
+
+use super::judge::wait_for_control;
+use super::{Attempts, Reported, TurnPurpose};
+use crate::fleet::usage::Usage;
+use crate::retry::{Attempt, ControlPage, Kind, Opinion};
+
+impl Attempts {
+    /// Returns the control request that counts, or `Some(None)` if none was sent or it shows
+    /// nothing. `last` is the attempt that has failed.
+    pub(super) async fn test_exit(
+        &mut self,
+        usage: &mut Usage,
+        last: &mut Reported,
+    ) -> Option<Option<Reported>> {
+        if !wait_for_control(usage, last).await {
+            return Some(None);
+        }
+        self.log_decision(
+            last,
+            "asks for a control request, because the page or the exit may be to blame",
+        );
+        let page = self.control_page();
+        let mut control = self
+            .hand_over(usage, TurnPurpose::Control(page, last))
+            .await?;
+        let needs_second_opinion = {
+            let host = &mut self.host.lock().rule;
+            host.controls.note(&control.attempt);
+            self.retries
+                .needs_second_opinion(host, &last.attempt, &control.attempt)
+        };
+        if needs_second_opinion && wait_for_control(usage, last).await {
+            control = Box::pin(self.ask_second_opinion(usage, last, control)).await?;
+        }
+        let controls = &self.host.lock().rule.controls;
+        if controls.proves_nothing(&last.attempt, &control.attempt) {
+            last.attempt.has_control_page = false;
+            return Some(None);
+        }
+        Some(Some(control))
+    }
+
+    pub(super) fn control_page(&self) -> ControlPage {
+        self.host.lock().rule.controls.page()
+    }
+
+    /// Asks for a missing page, and returns the request that counts.
+    async fn ask_second_opinion(
+        &mut self,
+        usage: &Usage,
+        last: &Reported,
+        front: Reported,
+    ) -> Option<Reported> {
+        let page = ControlPage::Missing;
+        let missing = self
+            .hand_over(usage, TurnPurpose::Control(page, last))
+            .await?;
+        let opinion = {
+            let controls = &mut self.host.lock().rule.controls;
+            controls.weigh(&last.attempt, &front.attempt, &missing.attempt)
+        };
+        let is_served = |answer: &Attempt| answer.kind == Kind::Ok;
+        let was_served = match opinion {
+            Opinion::Agrees => return Some(front),
+            Opinion::Overrules => is_served(&missing.attempt),
+            Opinion::NeedsOtherExit => {
+                let others = self.ask_other_exits(usage, page, is_served).await?;
+                if !others.iter().any(is_served) {
+                    return Some(front);
+                }
+                true
+            },
+        };
+        self.log_decision(
+            last,
+            "tests exits with a missing page from now on, because the front page has misled",
+        );
+        self.host.lock().rule.controls.use_missing_page(was_served);
+        Some(missing)
+    }
+}
