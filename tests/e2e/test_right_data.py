@@ -11,7 +11,7 @@ from crawling.rounds import Request, Result, one_by_one, send
 from crawling.run import pages
 from crawling.system import cooldowns
 from crawling.web import FORBIDDEN, Site, Visit
-from libraries import ALL_LIBRARIES, MAIN_LIBRARIES
+from libraries import ALL_LIBRARIES, MAIN_LIBRARIES, each_engine
 from login_sites import LOGIN_FORM, Response, has_cookie, set_cookie
 from test_blocked_crawls import block_page
 
@@ -210,21 +210,36 @@ def test_a_session_leaves_a_banned_exit_that_gets_the_front_page(shop: Site, lib
     assert_each_page_was_served_once(shop, urls)
 
 
+def check_forbidden_page(shop: Site, library: str, unknown_path: Response, **options: object) -> None:
+    """The site refuses its front page to everybody, as many APIs do, and one page in the middle of the crawl."""
+
+    def policy(visit: Visit) -> Response | None:
+        if visit.path.startswith("/page/"):
+            return None
+        return FORBIDDEN if visit.path in ("/", "/forbidden") else unknown_path
+
+    shop.policy = policy
+    urls = pages(shop.https, 8)
+    results = send(library, "six", one_by_one([*urls[:4], f"{shop.https}/forbidden", *urls[4:]]), **options)
+    assert statuses(results) == [200] * 4 + [403] + [200] * 4
+    assert_each_page_was_served_once(shop, urls)
+    assert cooldowns(shop) == set()
+    if "session" in options:
+        own_visits = [visit for visit in shop.visits if visit.path.startswith(("/page/", "/forbidden"))]
+        assert len({visit.address for visit in own_visits}) == 1
+
+
 @pytest.mark.group("more-crawls")
 @with_and_without_session
 @each_main_library
 def test_a_forbidden_page_costs_nothing_else_if_the_front_page_is_forbidden_too(
     shop: Site, library: str, has_session: bool
 ) -> None:
-    """As many APIs do, the site refuses every path that it does not know."""
-    shop.policy = lambda visit: None if visit.path.startswith("/page/") else FORBIDDEN
-    urls = pages(shop.https, 8)
-    rounds = one_by_one([*urls[:4], f"{shop.https}/forbidden", *urls[4:]])
-    results = send(library, "six", rounds, **session_options(shop, has_session))
-    assert statuses(results) == [200] * 4 + [403] + [200] * 4
-    assert_each_page_was_served_once(shop, urls)
-    assert cooldowns(shop) == set()
-    if has_session:
-        assert {visit.address for visit in shop.visits if visit.path.startswith(("/page/", "/forbidden"))} == {
-            shop.visits[0].address
-        }
+    check_forbidden_page(shop, library, NOT_FOUND, **session_options(shop, has_session))
+
+
+@pytest.mark.group("slow")
+@each_engine
+def test_wait_bounds_a_forbidden_page_if_no_control_request_can_work(shop: Site, library: str) -> None:
+    """The site seems to have closed, because it also refuses unknown paths. By default, the page waits for minutes."""
+    check_forbidden_page(shop, library, FORBIDDEN, wait=10)
