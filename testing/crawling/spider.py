@@ -45,6 +45,13 @@ class ChoosesHandler:
             request.meta["download_handler"] = request.meta["later_handler"]
 
 
+class UsesBrowser:
+    """A middleware that gives every request to scrapy-playwright, and lets the spider have its page."""
+
+    def process_request(self, request):
+        request.meta.update(playwright=True, playwright_include_page=True)
+
+
 class IgnoresProxy(HTTP11DownloadHandler):
     """A download handler that sends each request without its proxy."""
 

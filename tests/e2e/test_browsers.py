@@ -1,7 +1,7 @@
 """Tests our adapter for Playwright in Python, and what the browsers of all clients do with challenges and shared files.
 
-A wall is a challenge whose script sets a cookie and reloads the page. A control request repeats a GET that has recently
-worked, to tell a refused page from a banned exit.
+A wall is a challenge whose script sets a cookie and reloads the page. A control request is a GET of the front page,
+which tells a refused page from a banned exit.
 """
 
 import asyncio
@@ -199,7 +199,8 @@ def test_a_browser_tells_a_forbidden_page_from_a_refused_exit(browser, shop):
     page.goto("/good")
     assert page.goto("/empty").status == 403
     assert "Hello" not in page.content()
-    assert len(requests_for(shop, "/good")) > 1, "a control request does not come from the cache"
+    assert len(requests_for(shop, "/good")) == 1
+    assert requests_for(shop, "/")
     with pytest.raises(PageRefused):
         page.goto("/captcha")
     assert len(shop.addresses()) == 1

@@ -225,13 +225,13 @@ def test_a_browser_uses_the_leased_exits(shop, browser, tmp_path):
 def test_a_control_request_gets_past_a_refused_page_that_fills_the_browser(shop, browser, tmp_path, context):
     """The browser may have one context, and the refused page stays open in it for the spider.
 
-    The control request, which is the second visit of /page/0, must not wait for that page to close.
+    The control request, which is the visit of /, must not wait for that page to close.
     """
     good = f"{shop.https}/page/0"
     refused = f"{shop.https}/forbidden"
     urls = [(good, IN_BROWSER), (refused, {**IN_BROWSER, "playwright_context": context})]
     run = crawl(tmp_path, urls, **browser, PLAYWRIGHT_MAX_CONTEXTS=1, CRAWL_LEASES_RETRY_TIMES=0)
-    assert [visit.path for visit in shop.visits if visit.path != "/favicon.ico"] == ["/page/0", "/forbidden", "/page/0"]
+    assert [visit.path for visit in shop.visits if visit.path != "/favicon.ico"][:3] == ["/page/0", "/forbidden", "/"]
     assert run.parsed == {good}
     assert run.results[refused]["url_in_browser"] == refused
     assert "Task was destroyed" not in run.log

@@ -1,7 +1,7 @@
 """Gives a context of Playwright a leased exit, and replaces the `goto` of its pages with one that retries.
 
 The browser's proxy is a relay on loopback, which passes its connections on to the exit. Each context is a sticky
-session. After a failure, a control request may load a page that has worked, to test the exit.
+session. After a failure, control.py may test an exit.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 from urllib.parse import urldefrag, urljoin, urlsplit
 
@@ -22,6 +22,7 @@ from .._pool import MAX_PACED, Ticket
 from .._private.playwright import connection_of
 from .._responses.outcome import Outcome, Result
 from ..errors import ConfigurationError
+from .control import ControlRelay, options_without_login, send_from_new_context
 from .documents import MAX_RELOADS, POLL_MILLISECONDS, Documents, may_pass, result_of
 from .navigation import BlockingBrowser, Browser, Navigation, NoResponse, SiteResponse, Tab, running_tab
 from .relay import Relay
@@ -125,8 +126,7 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         self._relay.let_go()
         navigation = Navigation(url, options)
         with Documents(tab_page) as documents:
-            tab = Tab(tab_page, goto, documents)
-            token = running_tab.set(tab)
+            token = running_tab.set(Tab(tab_page, goto, documents))
             try:
                 response = await self.fetch(navigation, "GET", url)
             except NoResponse as error:
@@ -135,10 +135,6 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
                 raise error.original from None
             finally:
                 running_tab.reset(token)
-                # The caller must not take the page of a control request for its own.
-                if tab.shown not in (None, navigation):
-                    with suppress(Exception):
-                        await result_of(goto("about:blank"))
         return response.original
 
     async def _attempt(
@@ -155,10 +151,34 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         return attempted
 
     async def _send(
-        self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str, *_: Any, **__: Any
+        self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str, *_: Any, is_control: bool = False, **__: Any
+    ) -> tuple[SiteResponse | Exception, Outcome]:
+        send = self._send_from_new_context if is_control else self._send_from_tab
+        response, outcome = await send(crawl, ticket, request, url)
+        if self._retries_challenges:
+            outcome = replace(outcome, is_challenge=False)
+        return response, outcome
+
+    async def _send_from_new_context(
+        self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str
+    ) -> tuple[SiteResponse | Exception, Outcome]:
+        """Sends a control request through a relay of its own."""
+        relay = ControlRelay(ticket, self._crawl)
+        server = await self._result(_background.submit(relay.start()))
+        try:
+            options = options_without_login(self._context_options) | {"proxy": {"server": server}}
+            browser = running_tab.get().page.context.browser
+            request = replace(request, send_elsewhere=partial(send_from_new_context, browser, options, relay, request))
+            return await super()._send(crawl, ticket, request, url, ticket.route, is_control=True)
+        finally:
+            _background.submit(relay.close())
+
+    async def _send_from_tab(
+        self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str
     ) -> tuple[SiteResponse | Exception, Outcome]:
         """Switches the relay to the ticket's exit, and loads the page."""
-        tab_page = running_tab.get().page
+        tab = running_tab.get()
+        tab_page = tab.page
         if self._may_change_exit:
             crawl.pool.feedback.expect_move(ticket)
         # The relay cannot tell tabs apart, so it changes its exit only while none is loading.
@@ -166,21 +186,18 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
             await result_of(tab_page.wait_for_timeout(POLL_MILLISECONDS))
         self._loading_tabs += 1
         self._loading_visitor = ticket.visitor
-        # A retry or a control request from the cache would say nothing about the exit.
-        skips_cache = request.was_sent
+        # A retry from the cache would say nothing about the exit.
+        skips_cache = tab.has_navigated
         try:
             await self._result(_background.submit(self._relay.switch(ticket)))
             if skips_cache:
                 await result_of(tab_page.route(*WITHOUT_CACHE))
-            response, outcome = await self._send_and_follow(crawl, ticket, request, url)
+            return await self._send_and_follow(crawl, ticket, request, url)
         finally:
             self._loading_tabs -= 1
             if skips_cache:
                 with suppress(Exception):  # The page may be closed.
                     await result_of(tab_page.unroute(*WITHOUT_CACHE))
-        if self._retries_challenges:
-            outcome = replace(outcome, is_challenge=False)
-        return response, outcome
 
     async def _send_and_follow(
         self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str

@@ -5,7 +5,7 @@ its tab may be blank.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -35,11 +35,12 @@ NETWORK_ERROR = re.compile(r"Page\.goto: (net::ERR_(?!ABORTED|BLOCKED)|NS_ERROR_
 
 @dataclass(eq=False)
 class Navigation:
-    """The arguments of a `goto`. They may be used again, for a retry or to test an exit."""
+    """The arguments of a `goto`. A retry uses them again."""
 
     url: str
     options: dict[str, Any]
-    was_sent: bool = False
+    #: What sends a control request, which does not use the tab.
+    send_elsewhere: "Callable[[], Awaitable[SiteResponse]] | None" = None
 
 
 @dataclass(eq=False)
@@ -76,8 +77,8 @@ class Tab:
     #: The method of Playwright.
     goto: Any
     documents: Documents
-    #: The last navigation of this `goto`.
-    shown: Navigation | None = None
+    #: Whether this `goto` has made an attempt.
+    has_navigated: bool = False
     #: If this is set, the page has reloaded itself, and `send` only reads the new document.
     reloaded: Any = None
 
@@ -99,7 +100,7 @@ def _url_error_class(library_error: type[Exception]) -> type[UnusableUrl]:
     return type("InvalidURL", (UnusableUrl, library_error), {})
 
 
-def _in_time(options: dict[str, Any]) -> dict[str, Any]:
+def in_time(options: dict[str, Any]) -> dict[str, Any]:
     """Returns the options of a navigation, with a timeout that ends by the deadline."""
     seconds_left = running_deadline.get().shorten()
     if seconds_left is None:
@@ -149,6 +150,8 @@ class Browser(Library[Navigation, SiteResponse, None]):
 
     async def send(self, transport: None, request: Navigation, meter: Meter) -> SiteResponse:
         """Loads the page in the running tab, or only reads it if it has just reloaded itself."""
+        if request.send_elsewhere:
+            return await request.send_elsewhere()
         tab = running_tab.get()
         if tab.reloaded is None:
             response = await self._navigate(tab, request)
@@ -156,7 +159,7 @@ class Browser(Library[Navigation, SiteResponse, None]):
             response = tab.reloaded
             state = request.options.get("wait_until")
             if state != "commit":
-                await result_of(tab.page.wait_for_load_state(state, timeout=_in_time(request.options).get("timeout")))
+                await result_of(tab.page.wait_for_load_state(state, timeout=in_time(request.options).get("timeout")))
         body = b""
         text = ""
         is_gone = False
@@ -175,13 +178,12 @@ class Browser(Library[Navigation, SiteResponse, None]):
         page = tab.page
         documents = tab.documents
         # Otherwise a URL with a fragment would only scroll, and an old error page would look like a new one.
-        if tab.shown or page.url.startswith(ERROR_PAGE):
+        if tab.has_navigated or page.url.startswith(ERROR_PAGE):
             await result_of(tab.goto("about:blank"))
-        tab.shown = request
-        request.was_sent = True
+        tab.has_navigated = True
         documents.forget()
         try:
-            response = await result_of(tab.goto(request.url, **_in_time(request.options)))
+            response = await result_of(tab.goto(request.url, **in_time(request.options)))
         except Exception as caught:
             # It is handled outside of this block, so that it does not become the context of later errors.
             error = caught
@@ -211,7 +213,7 @@ class Browser(Library[Navigation, SiteResponse, None]):
         return {}
 
     def control_request(self, request: Navigation, url: str) -> Navigation:
-        return Navigation(url, {"timeout": request.options.get("timeout")}, was_sent=True)
+        return Navigation(url, {"timeout": request.options.get("timeout")})
 
     def head(self, response: SiteResponse) -> tuple[int, Mapping[str, str]]:
         return response.status, response.headers

@@ -113,6 +113,15 @@ class Feedback:
                 if not may_have_pass:
                     login.forget_exit()
 
+    def note_browser_login(self, ticket: Ticket, sign: LoginSign, *, is_post: bool) -> None:
+        """Records a successful request that a browser's page has sent by itself."""
+        use = use_of(ticket)
+        login = use.site.spread.login
+        with self._lock:
+            if is_post:
+                login.note_post()
+            login.succeed(use.member, use.exit, sign, is_post=is_post)
+
     def count_challenge(self, ticket: Ticket, *, is_raised: bool) -> bool:
         """Returns whether the crawl keeps the exit of its login for this challenge."""
         with self._lock:

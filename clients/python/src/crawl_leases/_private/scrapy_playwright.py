@@ -35,16 +35,6 @@ def launch_options(handler: Any) -> tuple[str, dict[str, Any]]:
     return handler.config.browser_type_name, handler.config.launch_options
 
 
-def limits_of(handler: Any, page: Any, *, has_max_contexts: bool) -> list[asyncio.Semaphore]:
-    """Returns the semaphores that this page and its context hold."""
-    owners = [
-        (wrapper, "semaphore") for wrapper in handler.context_wrappers.values() if wrapper.context is page.context
-    ]
-    if has_max_contexts:
-        owners.append((handler, "context_semaphore"))
-    return [getattr(owner, name) for owner, name in owners if FULL_BROWSER.check(owner, name)]
-
-
 def page_download(handler: Any) -> Any:
     """Returns the method that loads a request in an open page, or None if it is missing."""
     return handler._download_request_with_page if RELOADS.check(handler, "_download_request_with_page") else None

@@ -1,14 +1,14 @@
 """Browser contexts for scrapy-playwright, which ignores `meta["proxy"]`: each exit gets its own.
 
 A context cannot change its proxy's login. So if each lease has its own, the context connects through a relay, which
-adds the present one. The handler is scrapy-playwright's download handler. A control request repeats a page that has
-worked, to test an exit.
+adds the present one. The handler is scrapy-playwright's download handler.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from scrapy import Request
@@ -18,11 +18,12 @@ from scrapy.utils.httpobj import urlparse_cached
 
 from .._lease.exit import Secret
 from .._page.crawl import Crawl
-from .._pool import Ticket
+from .._pool import LoginSign, Ticket
 from .._private import scrapy_playwright as private
 from .._responses.proxy_errors import TunnelFailure
 from ..errors import ConfigurationError
 from .handover import Handover
+from .page_watch import PageWatch
 from .relay import ContextRelay
 from .reloads import follow_reloads
 
@@ -64,6 +65,8 @@ class BrowserContexts:
         #: In a remote browser: the context that each visitor has used last, and what new contexts inherit.
         self._last_contexts: dict[tuple[Any, str, str], str] = {}
         self._handovers: dict[str, Handover] = {}
+        #: The names of the contexts that may have logged in.
+        self._with_login: set[str] = set()
         self._last_number = 0
         self._tasks: set[asyncio.Future[None]] = set()
 
@@ -79,8 +82,11 @@ class BrowserContexts:
                 "a persistent browser context cannot change its proxy: use storage_state instead of user_data_dir"
             )
 
-    def enter(self, handler: Any, request: Request, ticket: Ticket) -> dict[str, Any]:
-        """Returns the keys of `meta` that put the request into the context of its exit. `leave` must follow."""
+    def enter(self, handler: Any, request: Request, ticket: Ticket) -> tuple[dict[str, Any], PageWatch]:
+        """Returns the keys of `meta` that put the request into the context of its exit, and the watch of its page.
+
+        `leave` must follow.
+        """
         if handler not in self._requests_in_context:
             follow_reloads(handler, self._may_pass)
             if self._max_contexts:
@@ -93,10 +99,15 @@ class BrowserContexts:
         self._close_page_of_other_context(handler, request, name)
         self._close_surplus(handler)
         arguments = {**self._arguments_of(request), "proxy": self._proxy_for(handler, name, ticket)}
-        meta = {CONTEXT: name, ARGUMENTS: arguments}
+        callback = request.meta.get(INIT_CALLBACK)
         if handover := self._handovers.get(name):
-            return {**meta, INIT_CALLBACK: handover.before(request.meta.get(INIT_CALLBACK))}
-        return meta
+            callback = handover.before(callback)
+        watch = PageWatch(ticket, partial(self._note_login, name, ticket))
+        return {CONTEXT: name, ARGUMENTS: arguments, INIT_CALLBACK: watch.before(callback)}, watch
+
+    def _note_login(self, name: str, ticket: Ticket, sign: LoginSign, is_post: bool) -> None:
+        self._with_login.add(name)
+        self._crawl().pool.feedback.note_browser_login(ticket, sign, is_post=is_post)
 
     def uses_relay(self, ticket: Ticket) -> bool:
         return ticket.exit.has_own_login and not self._may_be_remote
@@ -178,27 +189,6 @@ class BrowserContexts:
         if page:
             self._start(handler, page.close())
 
-    @contextmanager
-    def without_counting(self, handler: Any, request: Request) -> Iterator[None]:
-        """Inside the block, the open page of this request and its context do not count towards the handler's limits.
-
-        A refused page stays open until its control request is done. In a full browser, each would wait for the other.
-        """
-        limits: list[asyncio.Semaphore] = []
-        if handler is not None and (page := request.meta.get(PAGE)) and not page.is_closed():
-            limits = private.limits_of(handler, page, has_max_contexts=bool(self._max_contexts))
-
-        async def release(limit: asyncio.Semaphore) -> None:
-            limit.release()
-
-        for limit in limits:
-            self._start(handler, release(limit))
-        try:
-            yield
-        finally:
-            for limit in limits:
-                self._start(handler, limit.acquire())
-
     def _arguments_of(self, request: Request) -> dict[str, Any]:
         """Returns the arguments of the request's context. If that is new, it remembers those of this request."""
         name = request.meta.get(CONTEXT, "default")
@@ -213,8 +203,9 @@ class BrowserContexts:
             # The contexts that are open under the spider's own names count towards the handler's limit too.
             limit = self._max_contexts - len(contexts.keys() & self._spider_contexts.keys())
         else:
-            limit = self._default_limit
-        for name in list(requests):
+            # Busy contexts must not displace the logins, so those have as much room again.
+            limit = self._default_limit + min(len(self._with_login), self._default_limit)
+        for name in sorted(requests, key=self._with_login.__contains__):
             context = contexts.get(name)
             is_in_use = requests[name] or (context and context.pages)
             if len(requests) > limit and not is_in_use:
@@ -222,6 +213,7 @@ class BrowserContexts:
                 del requests[name]
                 del self._names[handler, key]
                 self._handovers.pop(name, None)
+                self._with_login.discard(name)
                 self._last_contexts = {visitor: last for visitor, last in self._last_contexts.items() if last != name}
                 if relay := self._relays.pop(name, None):
                     relay.end()
@@ -245,14 +237,3 @@ class BrowserContexts:
 def is_navigation_error(error: Exception) -> bool:
     """Whether the browser got no response, as opposed to a failure of a page method."""
     return type(error).__module__.startswith("playwright.") and str(error).startswith("Page.goto:")
-
-
-def without_actions(meta: dict[str, Any]) -> dict[str, Any]:
-    """The `meta` for a control request: it waits for the page as the original did, but clicks nothing."""
-    dropped = (PAGE, "playwright_include_page", "playwright_page_event_handlers")
-    meta = {key: value for key, value in meta.items() if key not in dropped}
-    if methods := meta.get("playwright_page_methods"):
-        methods = methods.values() if isinstance(methods, dict) else methods
-        waits = (method for method in methods if str(getattr(method, "method", "")).startswith("wait_for_"))
-        meta["playwright_page_methods"] = list(waits)
-    return meta

@@ -36,6 +36,7 @@ from .browser import BrowserContexts
 from .connections import Connections
 from .handlers import Handlers, curl_bytes, curl_meta
 from .logins import Logins
+from .page_watch import PageWatch
 from .reader import Reader
 from .slots import Place, Slots
 
@@ -68,6 +69,7 @@ class Download:
     response: Response | None = None
     #: The handler of scrapy-playwright, if it has the request.
     browser: Any = None
+    page_watch: PageWatch | None = None
     #: How the browser's relay has failed at the proxy, if it has.
     failure_at_proxy: TunnelFailure | None = None
     #: The connection of the response, if Scrapy's default handler has sent the request through a gateway.
@@ -111,6 +113,8 @@ def _keep_anonymous(request: Request) -> None:
         raise IgnoreRequest
     for name in [name for name in request.headers if not keeps_header(name)]:
         del request.headers[name]
+    # A browser would add its cookies, follow redirects and run the page.
+    request.meta.pop("playwright", None)
 
 
 class Downloads:
@@ -245,7 +249,8 @@ class Downloads:
         request.headers.pop("Proxy-Authorization", None)
         if download.browser is not None:
             # A browser would send the header to the site.
-            download.override(request, self.contexts.enter(download.browser, request, download.ticket))
+            meta, download.page_watch = self.contexts.enter(download.browser, request, download.ticket)
+            download.override(request, meta)
         else:
             self._add_login_without_browser(request, download)
 

@@ -22,7 +22,7 @@ from .._page.steps import Check, CloseIdleConnections, Confirm, Control, Done, F
 from .._pool import Pool, Ticket
 from .._responses.outcome import Outcome, Result
 from .._responses.proxy_errors import record_failure
-from .browser import is_navigation_error, without_actions
+from .browser import is_navigation_error
 from .cookies import Cookies
 from .download import CONTROL_URL, Download, Downloads
 from .futures import without_blocking
@@ -89,16 +89,15 @@ class Investigation:
                 self._downloads.connections.close_unused()
                 return None
             case Control(ticket, path, waits_for_turn):
-                request = _control_request(failed, path)
+                request = _control_request(failed, download, path)
 
                 def gives_up() -> bool:
                     return self._stop.gives_up(request) or deadline.has_passed
 
-                with self._downloads.contexts.without_counting(download.browser, failed):
-                    if waits_for_turn and not await without_blocking(self._pool().wait_turn(ticket, gives_up)):
-                        return None
-                    outcome = await self._download_control(request, ticket, deadline)
-                    return None if deadline.has_passed else outcome
+                if waits_for_turn and not await without_blocking(self._pool().wait_turn(ticket, gives_up)):
+                    return None
+                outcome = await self._download_control(request, ticket, deadline)
+                return None if deadline.has_passed else outcome
 
     def sends_login(self, request: Request) -> bool:
         return self._cookies.sends_login(request)
@@ -120,7 +119,6 @@ class Investigation:
             await self._crawler.engine.download_async(request)
         except Exception as error:
             if self.is_network_error(error):
-                record_failure(error, download.failure_at_proxy)
                 outcome = self._downloads.reader.read_error(error, ticket.exit)
         self._downloads.finish(request)
         if not download.was_sent:
@@ -140,13 +138,19 @@ class Investigation:
             changed = self._sent(request, download, outcome, may_repeat=may_repeat)
         login_sign = self._cookies.sign_of(request, download.response, outcome)
         cursor.answer(Final(login_sign, changed))
+        if download.page_watch:
+            download.page_watch.end_download()
         return cursor.expect(Done)
 
 
-def _control_request(failed: Request, path: str) -> Request:
+def _control_request(failed: Request, download: Download, path: str) -> Request:
     """Returns a plain Request, because a subclass may add a body or headers again."""
     url = control.url_of(failed.url, path)
-    headers = {name: values for name, values in failed.headers.items() if control.keeps_header(name)}
-    meta = without_actions(failed.meta) | {CONTROL_URL: url}
+    sent = failed.headers.copy()
+    if download.page_watch:
+        # Scrapy may be unable to decode what the browser accepts.
+        sent.update({name: it for name, it in download.page_watch.headers.items() if name != "accept-encoding"})
+    headers = {name: values for name, values in sent.items() if control.keeps_header(name)}
+    meta = failed.meta | {CONTROL_URL: url}
     meta |= dict.fromkeys(["dont_cache", "dont_retry", "dont_redirect", "dont_merge_cookies"], True)
     return Request(url, NO_CALLBACK, headers=headers, meta=meta)
