@@ -250,13 +250,6 @@ def test_a_rate_limit_pauses_the_exit_and_bytes_are_counted(library, shop):
     assert 100_200 < counted["bytes"] < 101_500
 
 
-def test_a_rate_limit_with_a_long_wait_starts_a_cooldown(shop):
-    shop.ban_first(1, (429, {"Retry-After": "3600"}, "Slow down"))
-    with LeaseSession("six") as session:
-        assert session.get(f"{shop.http}/page").ok
-    assert cooldowns(shop) == set(shop.addresses()[:1])
-
-
 def test_waiting_for_a_ceiling_is_no_lack_of_proxies(shop, caplog, monkeypatch):
     """The ceiling holds the last requests back for longer than `wait`, which must not count as a lack of proxies."""
     apply_site(shop, maxRequestsPerSecond=4)

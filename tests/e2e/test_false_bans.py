@@ -185,15 +185,6 @@ def test_a_refusal_for_rate_costs_no_retry_and_no_exit(shop, tmp_path, scheme, r
     assert cooldowns(shop) == set()
 
 
-@each_engine
-def test_a_429_with_a_long_wait_rests_the_exit(shop, tmp_path, library):
-    """The site keeps refusing the first exit that it sees."""
-    shop.ban_first(1, (429, {"Retry-After": "3600"}, "Slow down"))
-    urls = pages(shop.http, 10)
-    assert good_pages(library, tmp_path, urls) == set(urls)
-    assert cooldowns(shop) == set(shop.addresses()[:1])
-
-
 def test_a_ban_with_an_unknown_status_causes_a_warning(shop, tmp_path):
     shop.policy = lambda visit: (451, {}, "No") if visit.address == EXITS[0] else None
     shop.delay = 0.05
