@@ -9,6 +9,7 @@ import uuid
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from copy import copy
+from functools import partial
 from typing import Any, NamedTuple, Unpack
 from urllib.parse import urljoin
 from weakref import WeakSet
@@ -144,9 +145,11 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
 
     def control_request(self, request: _Request, url: str) -> _Request:
         page, handler, _ = request
-        front = type(page)(
+        target = URL(url)
+        request_class = private.with_last_step(type(page), partial(_keep_anonymous, target))
+        front = request_class(
             "GET",
-            type(page.url)(url),
+            target,
             headers=[(name, value) for name, value in page.headers.items() if control.keeps_header(name)],
             skip_auto_headers=page.skip_auto_headers,
             version=page.version,
@@ -223,6 +226,14 @@ def _can_resend(body: object, *, from_files: bool) -> bool:
         # The first releases of aiohttp 3.12 lack `consumed`, and close a file when they have sent it.
         return from_files and body.size is not None and not getattr(body, "consumed", True)
     return isinstance(body, bytes | aiohttp.BytesPayload)
+
+
+def _keep_anonymous(url: URL, request: ClientRequest) -> None:
+    """Takes out of a control request what the middlewares after ours have added to its URL and its headers."""
+    request.url = url
+    for name in {name.lower() for name in request.headers} - {"host", "proxy-authorization"}:
+        if not control.keeps_header(name):
+            request.headers.popall(name)
 
 
 def _measure(request: ClientRequest, response: ClientResponse, meter: Meter) -> None:

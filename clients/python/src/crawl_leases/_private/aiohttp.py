@@ -20,7 +20,9 @@ READING_BODIES = Feature(
     "aiohttp", "block pages are recognised only by their status and headers, unless you have a rule"
 )
 WATCHING_CONNECTIONS = Feature(
-    "aiohttp", "a dropped CONNECT counts as no response, each request counts a handshake, and old connections stay open"
+    "aiohttp",
+    "a dropped CONNECT counts as no response, each request counts a handshake, old connections stay open, and a "
+    "middleware can add a login to the requests that test an exit",
 )
 RETRYING_REDIRECTS = Feature("aiohttp", "each hop of a redirect is retried like a page of its own")
 COUNTING_UPLOADS = Feature("aiohttp", "the bytes of uploads of unknown length are not counted")
@@ -48,6 +50,17 @@ def when_connected(request: Any, callback: Callable[[Any], None]) -> None:
 
     if WATCHING_CONNECTIONS.is_on:
         request.send = send
+
+
+def with_last_step(request_class: Any, step: Callable[[ClientRequest], None]) -> Any:
+    """Returns a subclass whose requests pass `step` after all middlewares, each time that they are sent."""
+
+    class WithLastStep(request_class):
+        async def send(self, connection: Any) -> Any:
+            step(self)
+            return await super().send(connection)
+
+    return WithLastStep
 
 
 async def peek(content: StreamReader, max_bytes: int, seconds: float) -> bytes | None:
