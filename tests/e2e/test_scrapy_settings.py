@@ -134,15 +134,17 @@ def test_the_log_ends_with_the_delay_that_limits_a_few_pages_at_a_gateway(shop, 
     assert "is limited by DOWNLOAD_DELAY = 0.3" in last
 
 
-@pytest.mark.parametrize(("ceiling", "delay", "lines"), [(100, 0.05, 1), (5, 0.01, 0)])
-def test_the_log_names_a_delay_only_if_it_is_slower_than_the_rate(shop, tmp_path, ceiling, delay, lines):
-    """A delay of 0.05 allows 20 requests a second, which is below the ceiling of 100, so the log names it.
+@pytest.mark.parametrize(("ceiling", "delay", "count", "lines"), [(100, 1, 24, 1), (5, 0.01, 100, 0)])
+def test_the_log_names_a_delay_only_if_it_is_slower_than_the_rate(shop, tmp_path, ceiling, delay, count, lines):
+    """A delay of 1 allows one request a second, which is below the ceiling of 100, so the log names it.
 
-    A delay of 0.01 allows 100, so there the ceiling of 5 is the limit.
+    It has to be that long, because a delay holds nothing back if a busy machine needs more time for each page.
+    A delay of 0.01 allows 100 requests a second, so there the ceiling of 5 is the limit.
     """
     apply_site(shop, maxRequestsPerSecondPerExit=ceiling)
-    run = crawl(tmp_path, pages(shop.http, 100), CRAWL_LEASES_MAX=2, DOWNLOAD_DELAY=delay)
+    run = crawl(tmp_path, pages(shop.http, count), CRAWL_LEASES_MAX=2, DOWNLOAD_DELAY=delay)
     assert run.log.count("is limited by") == lines
+    assert run.log.count(f"is limited by DOWNLOAD_DELAY = {delay}") == lines
 
 
 def test_the_log_names_the_delay_that_limits_a_few_pages_of_a_session(shop, tmp_path):
