@@ -41,6 +41,7 @@ import {
   type Refusal,
   type Sender,
 } from "./page-state.js";
+import { locationOf } from "./redirects.js";
 import { IDEMPOTENT_METHODS, isRobotsTxt, SAFE_METHODS } from "./request-kinds.js";
 import { pause, TurnAsker } from "./turn-asker.js";
 import { addressOf, countSuccess, logControl, logExchange, tellOfLongWait } from "./turn-log.js";
@@ -64,8 +65,6 @@ const MAX_WAITING_PAGES = 1000;
 const MAX_PATH_LENGTH = 500;
 /** The longest wait for a comparison of exits, by a program that already has its error page. */
 const COMPARISON_SECONDS = 10;
-/** The fields that tell the forwarder that we can send control requests. */
-const OFFERS_CONTROL = { control: true, anonymousControl: true, frontPage: true };
 
 /**
  * Moves a page to the request that its turn is for, and returns the chain that ends with that request. After a failure,
@@ -78,6 +77,21 @@ function planChain<R extends PageRequest, T>(page: PageState<R, T>): R[] {
   const repeatsFailedHop = turn.action === "Follow" && page.next === page.start;
   if (repeatsFailedHop) page.next = refused.chain;
   return page.next;
+}
+
+/** Returns the target of a redirect as the forwarder gets it, without the query. */
+function hostAndPath(url: URL): string {
+  return hostOf(url.href) + url.pathname.slice(0, MAX_PATH_LENGTH);
+}
+
+/** Returns where a control request is redirected to. An invalid `Location` must not fail the page that is tested. */
+function reportedLocation(reply: Reply<unknown>): string | undefined {
+  try {
+    const url = locationOf(reply);
+    return url && hostAndPath(url);
+  } catch {
+    return undefined;
+  }
 }
 
 /** Makes the next turn of a page one for this request. */
@@ -296,7 +310,7 @@ export class Turns<R extends PageRequest> {
     asking.credentials = this.#logins.hasCredentials(hop);
     await sender.place?.enter(asking.target, sender.signal);
     const retry = SAFE_METHODS.includes(exchange.request.method);
-    const redirect = asking.target + new URL(hop.url).pathname.slice(0, MAX_PATH_LENGTH);
+    const redirect = hostAndPath(new URL(hop.url));
     const fields = { id: page.turn.id, ...exchange.report, retry, target: asking.origin, redirect };
     page.turn = await this.#asker.ask(asking, fields).catch((error) => this.#asker.takeTurn(asking, error));
   }
@@ -326,7 +340,8 @@ export class Turns<R extends PageRequest> {
     const attempt = await this.#judge.control(failed, turn, sender, asking.deadline);
     asking.sendsSince = undefined;
     logControl(page, failed, attempt, { address: addressOf(turn, this.forwarder.hasSession), started });
-    await this.#reportAndAskAgain(page, refused, { ...attempt.report, block: attempt.block?.name });
+    const location = attempt.reply && reportedLocation(attempt.reply);
+    await this.#reportAndAskAgain(page, refused, { ...attempt.report, block: attempt.block?.name, location });
   }
 
   /** Reports a control request or a failed one, and takes the page's next turn. */
@@ -340,7 +355,7 @@ export class Turns<R extends PageRequest> {
     const hadNoEffect = refused.hadNoEffect && !sender.followsRedirects;
     const retry = !page.behind && (idempotent || hadNoEffect);
     const ofPage = { idempotent, retry, browser: sender.browser, robotsTxt: isRobotsTxt(request), hop: turn.hop };
-    const fields = { id: turn.id, ...report, ...ofPage, ...OFFERS_CONTROL };
+    const fields = { id: turn.id, ...report, ...ofPage, frontPage: true };
     const mayBeOutage = !refused.reply && performance.now() < page.outageEnd;
     const restart = (error: unknown) => this.#restart(page, error, { retry, mayBeOutage });
     page.turn = await this.#asker.ask(asking, fields, page.countFailure).catch(restart);
@@ -422,7 +437,7 @@ export class Turns<R extends PageRequest> {
     const comparing = { ...asking, deadline, signal: anySignal(sender.signal, deadline.signal) };
     let latestTurn = turn;
     try {
-      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, ...OFFERS_CONTROL });
+      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, frontPage: true });
       while (latestTurn.action === "Control") {
         const attempt = await this.#judge.control(request, latestTurn, sender, deadline);
         latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...attempt.report });

@@ -29,7 +29,6 @@ from ._adapter.library import Library
 from ._blocks.known import MAX_BODY_BYTES
 from ._lease.downloads import Download
 from ._lease.exit import Exit
-from ._page.case import SAFE_METHODS
 from ._page.deadline import running_deadline
 from ._pool import Ticket
 from ._private import aiohttp as private
@@ -218,13 +217,13 @@ def _failure_to_connect(error: Exception, request: ClientRequest, proxy: URL) ->
     return None
 
 
-def _can_resend(body: object, *, from_files: bool) -> bool:
+def _can_resend(body: object) -> bool:
     """Whether the body can be sent again. aiohttp rewinds a file itself, and one that it cannot rewind has no size."""
     if isinstance(body, aiohttp.MultipartWriter):
-        return all(_can_resend(part, from_files=from_files) for part, *_ in body)
+        return all(_can_resend(part) for part, *_ in body)
     if isinstance(body, aiohttp.IOBasePayload):
         # The first releases of aiohttp 3.12 lack `consumed`, and close a file when they have sent it.
-        return from_files and body.size is not None and not getattr(body, "consumed", True)
+        return body.size is not None and not getattr(body, "consumed", True)
     return isinstance(body, bytes | aiohttp.BytesPayload)
 
 
@@ -258,8 +257,7 @@ class LeaseMiddleware:
         self._adapter = Adapter(_Aiohttp(options), pool, **options)
 
     async def __call__(self, request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
-        # A good GET may be repeated much later to test an exit, when its files are closed.
-        can_resend = _can_resend(request.body, from_files=request.method not in SAFE_METHODS)
+        can_resend = _can_resend(request.body)
         header = request.headers.get("Cookie")
         own_cookies = renewal.own_cookies(header, _cookies_for(request)) if header else []
         sent = _Request(request, handler, own_cookies)

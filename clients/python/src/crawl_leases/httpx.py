@@ -34,7 +34,6 @@ from ._blocks.known import decompress
 from ._httpx_caller import Caller
 from ._httpx_deadline import ShrinkingTimeouts, read_until_deadline
 from ._lease.downloads import Download
-from ._page.case import SAFE_METHODS
 from ._page.deadline import running_deadline
 from ._pool import Ticket
 from ._private import httpx as private
@@ -139,8 +138,7 @@ def _prepare_resending(request: httpx.Request) -> bool:
     """Remembers the positions in the files of an upload. Returns whether the body can be sent again."""
     if isinstance(request.stream, httpx.ByteStream):
         return True
-    # A good GET may be repeated much later to test an exit, when its files are closed.
-    if request.method in SAFE_METHODS or (files := private.sources_of(request.stream)) is None:
+    if (files := private.sources_of(request.stream)) is None:
         return False
     positions = [(file, position_in(file)) for file in files]
     _positions[request] = [(file, position) for file, position in positions if position is not None]

@@ -25,7 +25,6 @@ from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
 from ._lease.downloads import Download
 from ._lease.exit import Exit
-from ._page.case import SAFE_METHODS
 from ._pool import Ticket
 from ._requests_caller import Caller
 from ._requests_connections import ArrivedBytes, ExitAdapter
@@ -252,8 +251,7 @@ class LeaseAdapter(BaseAdapter):
         request.headers.pop("Proxy-Authorization", None)
         method = request.method or "GET"
         url = request.url or ""
-        # A good GET may be repeated much later to test an exit, when its file is closed.
-        position = None if method in SAFE_METHODS else position_in(request.body)
+        position = position_in(request.body)
         can_resend = isinstance(request.body, bytes | bytearray | str | None) or position is not None
         sent = _Request(request, arguments, Caller.of(request), position)
         response = run_blocking(self._adapter.fetch(sent, method, url, can_resend=can_resend))

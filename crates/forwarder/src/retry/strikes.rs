@@ -134,8 +134,8 @@ impl Strikes {
             return Some(BAD_STATUS_STRIKES);
         }
         // If only the front page could speak against this page, its next exit may be the first
-        // that is not banned.
-        let can_tell = attempt.keeps_exit()
+        // that is not banned. A crawl that keeps its exit asks for a missing page instead.
+        let can_tell = (attempt.keeps_exit() && attempt.is_refusal())
             || host.controls.clears_exit(attempt)
             || self.have_others_worked(host, attempt);
         (can_tell && !attempt.is_gateway).then_some(STRIKES)

@@ -1,7 +1,6 @@
 """Counts the requests of a minute or of a whole crawl, and gives the figures for the log. No I/O and no clock.
 
-It also judges the error pages, such as 404, which count as pages and not as failures. A control request repeats a page
-that has worked, to test an exit.
+It also judges the error pages, such as 404, which count as pages and not as failures.
 """
 
 import math
@@ -46,7 +45,7 @@ class Failure(NamedTuple):
     is_lost: bool = False
     #: Whether its page has failed before. robots.txt always counts as a retry, because many sites forbid only that.
     is_retry: bool = False
-    #: Whether the site has served no page that a control request could repeat.
+    #: Whether no control request can show if the site is the cause.
     lacks_control: bool = False
     is_bad_certificate: bool = False
     #: The scheme, host and port of its URL.

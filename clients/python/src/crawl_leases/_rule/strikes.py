@@ -86,7 +86,9 @@ class Strikes:
         if attempt.status == host.bad_status:
             return BAD_STATUS_STRIKES
         # If only the front page could speak against this page, its next exit may be the first that is not banned.
-        can_tell = attempt.keeps_exit or host.controls.clears_exit(attempt) or self.have_others_worked(host, attempt)
+        # A crawl that keeps its exit asks for a missing page instead.
+        gets_second_opinion = attempt.keeps_exit and attempt.is_refusal
+        can_tell = gets_second_opinion or host.controls.clears_exit(attempt) or self.have_others_worked(host, attempt)
         return STRIKES if can_tell and not attempt.is_gateway else None
 
     def _counted(self, host: Host) -> list[Attempt]:

@@ -1,7 +1,7 @@
 """Adds the proxy's password to a request and reads its response, between the last middleware and the download handler.
 
 Scrapy's signals let us act there. No cache, job folder or other middleware gets the password, and the cache stores no
-ban page. A control request is our own repetition of a page that has worked, which tests an exit.
+ban page. A control request is our own anonymous GET, which tests an exit.
 
 On the way, this module counts the bytes that the request costs, and closes a gateway's connection after a failure.
 """
