@@ -236,7 +236,7 @@ def test_fetch_behaves_like_the_standard_and_repeats_a_post_only_if_that_is_safe
         "/to-blocked": (302, {"Location": blocked.https}, ""),
         "/loop": (302, {"Location": "/loop"}, ""),
         "/empty": (204, {}, ""),
-        "/odd": (999, {}, "Odd"),
+        "/odd": (998, {}, "Odd"),
     }
     once = {"/order": (429, {"Retry-After": "soon"}, "")}
     shop.policy = lambda visit: answers.get(visit.path) or once.pop(visit.path, None)
@@ -251,7 +251,7 @@ def test_fetch_behaves_like_the_standard_and_repeats_a_post_only_if_that_is_safe
         await assert.rejects(fetch(`${site}/to-blocked`), { reason: "NoProxyAvailable", causes: ["SiteBlocked"] });
         await assert.rejects(leaseFetch({ tls, rule: () => true })(site), /rule must return/);
         assert.equal((await fetch(`${site}/empty`)).body, null);
-        assert.equal((await fetch(`${site}/odd`)).status, 999);
+        assert.equal((await fetch(`${site}/odd`)).status, 998);
         assert.match(await (await fetch(site, { stream: true })).text(), /Hello/);
         assert.equal((await fetch(`${site}/crash`, post)).status, 500);
         assert.equal((await fetch(`${site}/order`, post)).status, 200);"""

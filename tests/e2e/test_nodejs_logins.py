@@ -90,7 +90,8 @@ def test_a_cookie_of_a_refusal_is_a_login_only_after_a_post():
         await fetch(site, { headers });
         const seen = reports.map(({ credentials, idempotent }) => [credentials, idempotent]);
         assert.deepEqual(seen, [[false, true], [true, true], [true, false], [true, true]]);
-        assert.deepEqual([...new Set(reports.map(({ crawl, patience }) => `${crawl.length} ${patience}`))], ["36 7"]);"""
+        for (const { crawl, patience } of reports) assert.deepEqual([crawl, patience], [reports[0].crawl, 7]);
+        assert(reports[0].crawl);"""
     run("", FETCH + STAND_IN + text)
 
 

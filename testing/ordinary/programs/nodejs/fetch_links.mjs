@@ -13,7 +13,7 @@ const links = [
   ["/loop"],
   ["/status/204"],
   ["/status/404"],
-  ["/status/999"],
+  ["/status/998"],
   ["/translated-status"],
   ["/hang-up"],
   ["data:text/plain,inline"],
