@@ -7,6 +7,7 @@ which tells a refused page from a banned exit.
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
 from base64 import b64encode
@@ -155,8 +156,9 @@ def test_a_browser_leaves_exits_that_get_a_block_page_with_status_200(browser, s
         assert page.goto(f"{url}#top").lease_block is None
         assert page.inner_text("body") == f"Hello, {shop.addresses()[3]}."
     page.context.close()
-    refusals = sum(visit.was_refused for visit in shop.visits if visit.path.startswith("/page"))
-    assert (usage(shop)["pages"], usage(shop)["refusals"]) == (3, refusals)
+    # The control requests count too, but the files of a block page do not.
+    counted = Counter(visit.was_refused for visit in shop.visits if re.fullmatch(r"/(page/\d|\w{32})?", visit.path))
+    assert (usage(shop)["pages"], usage(shop)["refusals"]) == (counted[False], counted[True])
     assert name in kubectl("px", "why", "--pool", "six", "--site", shop.host)
     assert "SessionMoved" not in caplog.text
 

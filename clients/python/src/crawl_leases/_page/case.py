@@ -63,7 +63,6 @@ class FailedAttempt:
     #: The result of its control request, if one was sent.
     control: Result | None
     at: float
-    in_browser: bool = False
 
 
 class Progress(NamedTuple):
@@ -115,7 +114,7 @@ class Case(NamedTuple):
         return not self.lacks_control and self.memory.has_served_get
 
     def failure(self, control: Outcome | None, at: float) -> FailedAttempt:
-        return FailedAttempt(self.ticket, self.outcome, control.result if control else None, at, self.sent.in_browser)
+        return FailedAttempt(self.ticket, self.outcome, control.result if control else None, at)
 
 
 class Ruling(NamedTuple):
@@ -171,7 +170,6 @@ def attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> A
         has_session=case.wanted.session is not None,
         has_login=ticket.has_login,
         tie=_tie_of(case),
-        can_omit_login=not case.sent.in_browser,
         has_better_exit=case.has_better_exit,
         streak=ticket.streak.after_failure(ticket.started),
         may_be_answered=_may_be_answered(case, outcome),

@@ -15,14 +15,11 @@ from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
-from .. import _background
 from .._kube.api import exceeds_quota
 from .._lease.wanted import Wanted
 from .._pool import HANDOVER_SECONDS, Pool, Ticket, Tried
 from .._responses.outcome import Outcome, Result
-from .._responses.tunnel import CONTROL_SECONDS, control_connect
 from .._rule.attempt import Attempt, Kind
 from .._rule.controls import ControlPage
 from .._rule.moves import does_better
@@ -58,7 +55,7 @@ def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps
         failure = attempt_of(case, case.outcome)
     pool.feedback.note_comparison(case.ticket, case.ended)
     answers: list[ExitAnswer] = []
-    tests = _tunnel_tests(case, deadline) if case.sent.in_browser else list(map(request_for, ControlPage))
+    tests = list(map(request_for, ControlPage))
     for test in tests:
         answers = yield from ask_other_exits(case, test, host, partial(_ends_search, failure))
         if answers and does_better(answers[-1].attempt, failure):
@@ -109,23 +106,6 @@ def request_for(page: ControlPage) -> Test:
 
 def is_served(answer: ExitAnswer) -> bool:
     return answer.outcome.result == Result.OK
-
-
-def _tunnel_tests(case: Case, deadline: Deadline) -> list[Test]:
-    """Returns the tests for a browser, which cannot leave out its cookies. They only open a tunnel.
-
-    Many proxies open no tunnel to a site without TLS, so the proxy's probe target stands in for such a site.
-    """
-
-    def connect(target: str, ticket: Ticket) -> Steps[Outcome]:
-        connecting = control_connect(ticket.exit, target, deadline.shorten(CONTROL_SECONDS))
-        has_opened = yield Wait(_background.submit(connecting))
-        return Outcome(Result.OK) if has_opened else Outcome(Result.ERROR, no_tunnel=True)
-
-    url = urlsplit(case.address.origin)
-    site = url.netloc if url.port else f"{url.netloc}:443"
-    target = site if url.scheme == "https" else case.ticket.exit.probe_target
-    return [partial(connect, target)] if target and case.outcome.result == Result.ERROR else []
 
 
 def _ask(case: Case, test: Test, ticket: Ticket) -> Steps[ExitAnswer]:

@@ -158,7 +158,7 @@ def _control_attempt_of(case: Case, control: Outcome) -> Attempt:
 def _pause(crawl: Crawl, memory: HostMemory, failure: FailedAttempt) -> None:
     """Pauses the exit of this failure, and reports the refusal to the server.
 
-    A crawl that keeps its exit moves only after a comparison. For a browser, which has none, the server decides.
+    A crawl that keeps its exit moves only after a comparison.
     """
     outcome = failure.outcome
     ticket = failure.ticket
@@ -170,7 +170,7 @@ def _pause(crawl: Crawl, memory: HostMemory, failure: FailedAttempt) -> None:
         is_unexplained=not outcome.is_rate_limit,
         worked_from=memory.host.worked_from,
         on_cooldown=partial(crawl.on_verdict, Verdict.BANNED_EXIT),
-        may_move=not ticket.has_login and (ticket.wanted.session is None or failure.in_browser),
+        may_move=not ticket.has_login and ticket.wanted.session is None,
         block=outcome.block,
     )
     crawl.pool.reports.pause(ticket, refusal)
