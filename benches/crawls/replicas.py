@@ -109,8 +109,8 @@ class Result:
 
 
 def _sender(hit: Hit) -> int:
-    """Returns the number of the crawler that has sent this request. All paths of a crawler begin with its number."""
-    return int(hit.path.split("/")[1])
+    """Returns the number with which all paths of a crawler begin, or -1 for a control request."""
+    return int(hit.path.split("/")[1]) if hit.path.count("/") > 1 else -1
 
 
 @contextmanager
@@ -190,7 +190,7 @@ class Bench(Web):
             if case.crawlers > 1:
                 sleep_until(CRAWLER_KILLED)
                 # The sender of the last request is the most likely to hold an exit.
-                victim = _sender(nginx.hits[-1])
+                victim = next(it for it in map(_sender, reversed(nginx.hits)) if it >= 0)
                 killed_crawler = crawlers.pop(victim)
                 killed_crawler.check()
                 pods[victim].close()
