@@ -110,6 +110,13 @@ def crawl(request, shop):
     return crawl
 
 
+@pytest.fixture
+def short_patience(monkeypatch):
+    """Makes the client for Python give up a read after seconds. Like a start URL, the file would get five minutes."""
+    for module in ("retry", "breaker"):
+        monkeypatch.setattr(f"crawl_leases._rule.{module}.RETRY_DEADLINE", 5)
+
+
 def serve_robots_txt(visit):
     return ROBOTS_TXT if visit.path == "/robots.txt" else None
 
@@ -118,6 +125,7 @@ def paths(shop):
     return {visit.path for visit in shop.visits}
 
 
+@pytest.mark.usefixtures("short_patience")
 @pytest.mark.parametrize("trouble", ["outage", "rate-limit", "ban", "captcha", "no-response"])
 def test_pages_wait_until_the_file_can_be_read(crawl, shop, trouble):
     refusal = {"outage": OUTAGE, "rate-limit": (429, {}, ""), "ban": FORBIDDEN, "captcha": CAPTCHA}.get(trouble)
@@ -138,6 +146,7 @@ def test_the_file_is_read_through_the_only_exit_that_is_not_banned(crawl, shop):
     assert "/private" not in paths(shop)
 
 
+@pytest.mark.usefixtures("short_patience")
 def test_pages_fail_with_the_reason_if_the_file_stays_unreachable(crawl, shop):
     shop.policy = lambda visit: OUTAGE if visit.path == "/robots.txt" else None
     assert all("robots.txt cannot be read" in result and "503" in result for result in crawl())
