@@ -41,6 +41,7 @@ def hostile_site(web, folder, contender):
     settings = {"HTTPCACHE_ENABLED": "no cache" not in contender, "JOBDIR": "job", "ROBOTSTXT_OBEY": True}
     if contender != "ours":
         settings |= {
+            "ADDONS": {},
             "DOWNLOADER_MIDDLEWARES": {
                 "rotating_proxies.middlewares.RotatingProxyMiddleware": 610,
                 "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
