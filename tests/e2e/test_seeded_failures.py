@@ -6,12 +6,15 @@ leave out the gates about time. To look into a failure, run its seed alone:
 """
 
 from pathlib import Path
+from urllib.parse import urljoin
 
 import pytest
 from crawling.failures import answers
 from crawling.failures.cases import BLOCK_SEEDS, CLIENTS, Case, draw
 from crawling.failures.crawl import Crawl, with_each_client, with_our_client, with_round_robin
 from crawling.failures.gates import judge
+from crawling.failures.network import Network
+from crawling.failures.site import Entry, text_of
 from crawling.system import objects, wait_for
 
 pytestmark = pytest.mark.group("more-crawls")
@@ -93,3 +96,15 @@ def test_a_run_of_seeds_covers_each_gate_with_each_client(first: int, count: int
     }
     clients = {name: {case.client for case in cases if fits(case)} for name, fits in rows.items()}
     assert clients == dict.fromkeys(rows, set(CLIENTS[:expected]))
+
+
+def test_only_a_request_after_the_arrival_of_its_page_counts_as_sent_again() -> None:
+    """The first response was cut on its way, so the second request is a retry."""
+    crawl = Crawl(Network(draw(7)))
+    site = crawl.network.site
+    url = site.urls[0]
+    front_page = urljoin(url, "/")
+    requests = [(1, url), (2, url), (2, front_page), (4, url), (5, front_page)]
+    site.log += [Entry(at, "127.0.0.2", target, answers.OK) for at, target in requests]
+    crawl.results[url] = {"status": 200, "text": text_of(url), "at": 3}
+    assert [(entry.at, entry.target) for entry in crawl.repeats] == [(4, url)]
