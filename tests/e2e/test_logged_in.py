@@ -197,8 +197,8 @@ def test_why_quotes_the_vendor_to_a_crawl_with_one_thread(shop):
 @pytest.mark.group("more-crawls")
 @each_engine
 def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop, library):
-    mail = Mail(shop)
-    apply_site(shop, maxRequestsPerSecondPerExit=4)
+    mail = Mail(shop, last_page=6)
+    apply_site(shop, maxRequestsPerSecondPerExit=1)
     with Worker(library, shop.https, "six") as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
         # On a slow machine, the line of each minute repeats the advice.
