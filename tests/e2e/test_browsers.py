@@ -152,9 +152,12 @@ def test_the_recipe_for_a_browser_works(web, shop):
 def test_a_browser_leaves_exits_that_get_a_block_page_with_status_200(browser, shop, name, caplog):
     shop.ban_first(3, block_page(name))
     page = lease_context(browser, "six").new_page()
+    greetings = set()
     for url in pages(shop.https, 3):
         assert page.goto(f"{url}#top").lease_block is None
-        assert page.inner_text("body") == f"Hello, {shop.addresses()[3]}."
+        greetings.add(page.inner_text("body"))
+    # A comparison may have visited other good exits before the one to which the context has moved.
+    assert greetings in [{f"Hello, {address}."} for address in shop.addresses()[3:]]
     page.context.close()
     # The control requests count too, but the files of a block page do not.
     counted = Counter(visit.was_refused for visit in shop.visits if re.fullmatch(r"/(page/\d|\w{32})?", visit.path))
