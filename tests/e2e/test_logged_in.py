@@ -229,7 +229,8 @@ def test_it_may_log_in_after_parallel_requests_and_keeps_its_exit_for_later_ones
             return {response.text.split()[0] for response in threads.map(session.get, pages(shop.http, 8))}
 
     mail = Mail(shop)
-    with LeaseSession("six") as session:
+    # By default, all four requests would fit into one lease, so that none waits.
+    with LeaseSession("six", requests_per_proxy=1) as session:
         wait_for("two exits", lambda: fetch_in_parallel() and len(shop.addresses()) > 1)
         session.post(f"{shop.http}/login")
         assert_is_still_logged_in(session, shop, mail)

@@ -62,7 +62,7 @@ def test_a_402_belongs_to_its_page_if_a_control_request_works(shop):
     shop.policy = lambda visit: (402, {}, "Pay") if visit.path == "/paid" else None
     with LeaseSession("six") as session:
         assert [session.get(shop.http + path).status_code for path in ("/", "/paid", "/")] == [200, 402, 200]
-    assert len(requests_for(shop, "/paid")) == 3
+    assert len(requests_for(shop, "/paid")) == 6, "the first attempt and five retries"
 
 
 @pytest.mark.group("node")

@@ -119,7 +119,7 @@ def challenge_behind_links(shop):
 @pytest.mark.group("more-crawls")
 def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged(shop):
     challenge_behind_links(shop)
-    with LeaseSession("six", session=f"cart-{shop.host}") as session:
+    with LeaseSession("six", session=f"cart-{shop.host}", raise_refused=False) as session:
         assert [session.get(shop.https + path, verify=False).status_code for path in ["/", "/link"]] == [200, 403]
     assert len(requests_for(shop, "/link")) == 1
 
