@@ -42,11 +42,31 @@ impl Attempts {
         if let Some(control) = &control {
             // The control request went through the same exit, so it has ended or extended that exit's streak.
             last.attempt.streak = control.attempt.streak;
+            Box::pin(self.compare_before_giving_up(&mut usage, last)).await?;
         }
         if !last.attempt.has_session && last.keeping.is_none() {
             last.attempt.other_leases = self.other_leases(last);
         }
         Some(self.decide_and_act(last, control.as_ref()).await)
+    }
+
+    /// Compares exits if the client's patience has ended during the control request, because no retry would follow.
+    /// Returns `None` if the client has gone.
+    async fn compare_before_giving_up(
+        &mut self,
+        usage: &mut Usage,
+        last: &mut Reported,
+    ) -> Option<()> {
+        let now = self.fleet.clock.elapsed().as_secs_f64();
+        let has_ended = self
+            .patience
+            .is_some_and(|it| last.attempt.streak.is_due(now, it.as_secs_f64()));
+        if has_ended && !last.attempt.has_better_exit {
+            let mut later = last.clone();
+            later.attempt.ended = now;
+            last.attempt.has_better_exit = self.finds_better_exit(usage, &mut later).await?;
+        }
+        Some(())
     }
 
     /// Completes the facts in `last.attempt`, with the tests that come before a control request. Returns `None` if the
