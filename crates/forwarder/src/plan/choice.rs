@@ -182,7 +182,13 @@ pub(super) fn choose_kept<'a>(
         Fitness::Offered => Fitness::Offered,
         // A client of `/turn` compares exits before it moves, whereas no other client could leave a dead proxy.
         Fitness::Avoided | Fitness::Failed if connection.tried.is_none() => return None,
-        _ => Fitness::Good,
+        Fitness::Good
+        | Fitness::Borrowed
+        | Fitness::Paused
+        | Fitness::Draining
+        | Fitness::OnTrial
+        | Fitness::Avoided
+        | Fitness::Failed => Fitness::Good,
     };
     Some(Choice {
         id,

@@ -96,7 +96,11 @@ fn judge(
         },
         // It may take the last place.
         ConnectionVerdict::Serve if connection.crawl.is_some() => ConnectionVerdict::ServeAlone,
-        verdict => verdict,
+        ConnectionVerdict::Serve
+        | ConnectionVerdict::ServeAlone
+        | ConnectionVerdict::Wait
+        | ConnectionVerdict::Ask(_)
+        | ConnectionVerdict::Refuse(_) => verdict,
     }
 }
 
