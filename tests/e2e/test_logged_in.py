@@ -197,8 +197,8 @@ def test_why_quotes_the_vendor_to_a_crawl_with_one_thread(shop):
 @pytest.mark.group("more-crawls")
 @each_engine
 def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop, library):
-    mail = Mail(shop)
-    apply_site(shop, maxRequestsPerSecondPerExit=4)
+    mail = Mail(shop, last_page=6)
+    apply_site(shop, maxRequestsPerSecondPerExit=1)
     with Worker(library, shop.https, "six") as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
         # On a slow machine, the line of each minute repeats the advice.
@@ -229,7 +229,8 @@ def test_it_may_log_in_after_parallel_requests_and_keeps_its_exit_for_later_ones
             return {response.text.split()[0] for response in threads.map(session.get, pages(shop.http, 8))}
 
     mail = Mail(shop)
-    with LeaseSession("six") as session:
+    # By default, all four requests would fit into one lease, so that none waits.
+    with LeaseSession("six", requests_per_proxy=1) as session:
         wait_for("two exits", lambda: fetch_in_parallel() and len(shop.addresses()) > 1)
         session.post(f"{shop.http}/login")
         assert_is_still_logged_in(session, shop, mail)
