@@ -46,6 +46,7 @@ MECHANISMS: dict[str, dict[str, object]] = {
     "others-as-control": {"strikes.Strikes.have_others_worked": _never, "host.Host.has_parallel_requests": _never},
     "bad-luck": {"host.Host.is_flaky": _never, "strikes.MAX_FORGIVEN": -math.inf},
     "second-opinion": {"retry.Retries.needs_second_opinion": _never},
+    "section-test": {"retry.Retries.needs_section_test": _never},
     "closed-front-page": {"controls.Controls.proves_nothing": _never},
     "hops": {"hops.Hops.choose": _always_named("hops.Restart.FIRST_URL")},
     "challenges": {"attempt.Attempt.returns_challenge": False},

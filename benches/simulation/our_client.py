@@ -107,8 +107,8 @@ class _Library(Library[Request, Response, Transport]):
     def renew(self, request: Request) -> Request:
         return request.renewed()
 
-    def control_request(self, request: Request, url: str) -> Request:
-        return Request("GET", url, {}, request.timeout, follows_redirects=False)
+    def control_request(self, request: Request, method: str, url: str) -> Request:
+        return Request(method, url, {}, request.timeout, follows_redirects=False)
 
 
 class _RedirectingLibrary(_Library):

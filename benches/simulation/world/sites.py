@@ -116,7 +116,7 @@ class Cart(Website):
     """Each URL but that of the front page carries out an action, and redirects to a page with the result."""
 
     def page(self, request: Request, exit: str) -> Response:
-        if request.path == "/":
+        if request.path == "/" or request.method == "OPTIONS":
             return super().page(request, exit)
         if request.path.startswith(HOP_PREFIX):
             return Response(request, 200, text_of(urljoin(request.url, request.path.removeprefix(HOP_PREFIX))))

@@ -57,9 +57,9 @@ class Hop:
         later = {"cookie": cookies, "authorization": urlsplit(self.url).username}
         return {**(self.headers or {}), **{name: value for name, value in later.items() if value}}
 
-    def control_request(self, url: str) -> "Hop":
+    def control_request(self, method: str, url: str) -> "Hop":
         headers = {name: value for name, value in (self.headers or {}).items() if control.keeps_header(name)}
-        return Hop(url, self.timeout, headers=headers, is_control=True)
+        return Hop(url, self.timeout, method, headers=headers, is_control=True)
 
     def follow(self, response: HttpResponse) -> Self | None:
         """Returns the request that a redirect asks for, by the rules of the Fetch standard."""

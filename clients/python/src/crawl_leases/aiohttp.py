@@ -142,12 +142,12 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         renewal.set_cookies(renewed.headers, own_cookies, _cookies_for(original))
         return _Request(renewed, handler, own_cookies)
 
-    def control_request(self, request: _Request, url: str) -> _Request:
+    def control_request(self, request: _Request, method: str, url: str) -> _Request:
         page, handler, _ = request
         target = URL(url)
         request_class = private.with_last_step(type(page), partial(_keep_anonymous, target))
         front = request_class(
-            "GET",
+            method,
             target,
             headers=[(name, value) for name, value in page.headers.items() if control.keeps_header(name)],
             skip_auto_headers=page.skip_auto_headers,

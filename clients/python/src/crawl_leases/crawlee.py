@@ -109,8 +109,8 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
     def request_headers(self, request: Hop) -> Mapping[str, str]:
         return HttpHeaders({**(self._arguments.get("headers") or {}), **request.headers_with_login})
 
-    def control_request(self, request: Hop, url: str) -> Hop:
-        return request.control_request(url)
+    def control_request(self, request: Hop, method: str, url: str) -> Hop:
+        return request.control_request(method, url)
 
     def head(self, response: HttpResponse) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers

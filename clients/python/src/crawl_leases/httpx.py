@@ -235,10 +235,10 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         _positions[renewed] = _positions.get(request, [])
         return renewed
 
-    def control_request(self, request: httpx.Request, url: str) -> httpx.Request:
+    def control_request(self, request: httpx.Request, method: str, url: str) -> httpx.Request:
         headers = [(name, value) for name, value in request.headers.raw if control.keeps_header(name)]
         extensions = {name: value for name, value in request.extensions.items() if name != "target"}
-        return httpx.Request("GET", url, headers=headers, extensions=extensions)
+        return httpx.Request(method, url, headers=headers, extensions=extensions)
 
     def replace_request(self, hop: httpx.Request, earlier: httpx.Request, response: httpx.Response) -> None:
         """Turns `hop` into the earlier request, because the client takes its own object for the one that was sent."""

@@ -190,10 +190,10 @@ class _Requests(Library[_Request, Response, _Transport]):
             prepared.body.seek(position)  # type: ignore[union-attr]
         return _Request(caller.renew(prepared), arguments, caller, position) if caller else request
 
-    def control_request(self, request: _Request, url: str) -> _Request:
+    def control_request(self, request: _Request, method: str, url: str) -> _Request:
         headers = {name: value for name, value in request.prepared.headers.items() if control.keeps_header(name)}
         front = PreparedRequest()
-        front.prepare("GET", url, headers)
+        front.prepare(method, url, headers)
         return _Request(front, request.arguments | {"stream": False, "cert": None}, caller=None)
 
     def replace_request(self, hop: _Request, earlier: _Request, response: Response) -> None:

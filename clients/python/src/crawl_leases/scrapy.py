@@ -48,7 +48,7 @@ from ._responses.outcome import REFUSALS, Outcome, Result
 from ._scrapy import options, scheduling
 from ._scrapy.addon import Addon as Addon
 from ._scrapy.advice import Advice
-from ._scrapy.download import CONTROL_URL, EXIT_IP, REFRESH, Download, Downloads
+from ._scrapy.download import CONTROL, EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy.futures import without_blocking
 from ._scrapy.investigation import Investigation
 from ._scrapy.redirects import Redirects
@@ -176,7 +176,7 @@ class LeaseMiddleware:
         request.meta.pop(BLOCK, None)
         if (earlier := self._downloads.active.get(request)) and earlier.is_control:
             return None  # A control request has its lease.
-        if CONTROL_URL in request.meta:
+        if CONTROL in request.meta:
             raise IgnoreRequest  # A middleware has replaced a control request, perhaps to add a login to its URL.
         if not self._needs_lease(request):
             return None

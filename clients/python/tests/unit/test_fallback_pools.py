@@ -51,7 +51,7 @@ class Scripted(Library):
     open = staticmethod(lambda use: use.exit.pool)
     request_headers = staticmethod(lambda request: {})
     head = staticmethod(lambda response: (response.status, {}))
-    control_request = staticmethod(lambda request, url: request)
+    control_request = staticmethod(lambda request, method, url: request)
     was_not_sent = None
 
     async def send(self, transport, request, meter):

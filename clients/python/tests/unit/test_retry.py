@@ -133,12 +133,17 @@ class Player:
                 control = None
             elif control.kind is self.rule.Kind.OK:
                 del self.streak_of_exit[sent.exit]
+        is_served = control is not None and control.kind is self.rule.Kind.OK
+        needs_section_test = is_served and page.needs_section_test(self.site, sent)
+        if needs_section_test and step.get("section") == "Forbidden":
+            self.site.controls.section_pause.begin(self.now)
         decision = page.fail(self.site, sent, control)
         self.backoff_of_lease[step.get("lease", sent.exit)] = decision.backoff
         return {
             "needsControlConnect": needs_control_connect,
             "needsControl": needs_control,
             "needsSecondOpinion": needs_second_opinion,
+            "needsSectionTest": needs_section_test,
             "usesMissingPage": self.site.controls.page is self.rule.ControlPage.MISSING,
             "owner": decision.owner,
             "delay": decision.delay,

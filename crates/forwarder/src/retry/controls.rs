@@ -1,18 +1,20 @@
 //! Decides which page a control request asks for, and what its answer proves.
 //!
-//! A *control request* is an anonymous GET that tests an exit. It never repeats a request of the
-//! program, which might advance a cursor or show a login. So it asks for the front page, although
-//! that can mislead in two ways: a cache may serve it to banned exits, and many APIs refuse it to
-//! everybody. If a page depends on such an answer, a path that does not exist gives a second
-//! opinion.
+//! A *control request* tests an exit without any login. It never repeats a request of the program,
+//! which might advance a cursor. So it asks for the front page, although that can mislead: a cache
+//! may serve it to banned exits, many APIs refuse it to everybody, and a ban may cover only a part
+//! of the site. If a page depends on such an answer, a path that does not exist gives a second
+//! opinion. A crawl that cannot retry through other exits finally tests the section of its page.
 
-use super::attempt::{Attempt, Kind, NEVER, PATIENCE};
+use super::attempt::{Attempt, Kind, MAX_PAUSE, NEVER, PATIENCE};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ControlPage {
     Front,
     /// A random path. Any answer that is no failure, usually a 404, counts as served.
     Missing,
+    /// The path of the page that has failed, with the method OPTIONS, which does not fetch it.
+    Section,
 }
 
 /// What is known about anonymous access to the control page.
@@ -37,6 +39,25 @@ pub(crate) enum Opinion {
     Overrules,
 }
 
+/// Makes a test ever rarer while it finds nothing.
+#[derive(Debug)]
+pub(crate) struct Pause {
+    pub(super) until: f64,
+    seconds: f64,
+}
+
+impl Pause {
+    const NONE: Self = Self {
+        until: NEVER,
+        seconds: PATIENCE,
+    };
+
+    pub(crate) fn begin(&mut self, now: f64) {
+        self.until = now + self.seconds;
+        self.seconds = (2.0 * self.seconds).min(MAX_PAUSE);
+    }
+}
+
 /// What the control requests to one host have shown.
 #[derive(Debug)]
 pub(crate) struct Controls {
@@ -44,8 +65,8 @@ pub(crate) struct Controls {
     access: Access,
     /// The ways in which the front page has failed.
     front_failures: Vec<Kind>,
-    next_opinion_at: f64,
-    opinion_pause: f64,
+    opinion_pause: Pause,
+    pub(crate) section_pause: Pause,
 }
 
 impl Controls {
@@ -54,8 +75,8 @@ impl Controls {
             page: ControlPage::Front,
             access: Access::Unknown,
             front_failures: Vec::new(),
-            next_opinion_at: NEVER,
-            opinion_pause: PATIENCE,
+            opinion_pause: Pause::NONE,
+            section_pause: Pause::NONE,
         }
     }
 
@@ -110,7 +131,7 @@ impl Controls {
     }
 
     pub(super) fn may_ask_missing_page(&self, now: f64) -> bool {
-        self.page == ControlPage::Front && now >= self.next_opinion_at
+        self.page == ControlPage::Front && now >= self.opinion_pause.until
     }
 
     /// Compares the two answers through the exit of the attempt. Each failure postpones the next
@@ -128,8 +149,7 @@ impl Controls {
                 Opinion::Overrules
             };
         }
-        self.next_opinion_at = missing.ended + self.opinion_pause;
-        self.opinion_pause *= 2.0;
+        self.opinion_pause.begin(missing.ended);
         if missing.kind != attempt.kind || missing.kind == front.kind {
             Opinion::Agrees
         } else if missing.kind == Kind::Forbidden {

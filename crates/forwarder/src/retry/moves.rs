@@ -127,7 +127,6 @@ fn may_skip_comparison(host: &Host, attempt: &Attempt) -> bool {
         // It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.
         return !(attempt.is_error_page() || host.has_tripped_breaker());
     }
-    // A browser can compare only whether a tunnel opens, which shows no refusal.
     let has_no_test = attempt.is_refusal() && !attempt.can_omit_login;
     has_no_test && (attempt.tie == Tie::Loose || attempt.is_gateway)
 }

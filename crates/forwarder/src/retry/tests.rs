@@ -259,12 +259,18 @@ impl Run {
             }
         }
         let page = self.pages.get_mut(&names.page).unwrap();
+        let is_served = control.as_ref().is_some_and(|it| it.kind == Kind::Ok);
+        let needs_section_test = is_served && page.needs_section_test(&self.host, sent);
+        if needs_section_test && step["section"] == "Forbidden" {
+            self.host.controls.section_pause.begin(self.now);
+        }
         let lease = self.leases.entry(names.lease.clone()).or_default();
         let decision = page.fail(&mut self.host, lease, sent, control.as_ref());
         json!({
             "needsControlConnect": needs_control_connect,
             "needsControl": needs_control,
             "needsSecondOpinion": needs_second_opinion,
+            "needsSectionTest": needs_section_test,
             "usesMissingPage": self.host.controls.page() == ControlPage::Missing,
             "owner": format!("{:?}", decision.owner),
             "delay": decision.delay,

@@ -209,7 +209,7 @@ class Attempts(Sending[Request, Response, Transport], ABC):
             if not has_turn:
                 return None
         url = control.url_of(call.url, step.path)
-        request = self._library.control_request(call.request, url)
+        request = self._library.control_request(call.request, step.method, url)
         response, outcome = await self._send(page.crawl, step.ticket, request, url, route, is_control=True)
         await self._discard(response)
         final_url = None if isinstance(failure, Exception) else self._library.final_url(failure)

@@ -109,8 +109,8 @@ class Library(ABC, Generic[Request, Response, Transport]):
         return False
 
     @abstractmethod
-    def control_request(self, request: Request, url: str) -> Request:
-        """Returns a GET of this URL with only the headers that `keeps_header` allows, and no other login.
+    def control_request(self, request: Request, method: str, url: str) -> Request:
+        """Returns a request with only the headers that `keeps_header` allows, and no other login.
 
         It stores no cookie, and follows no redirect.
         """

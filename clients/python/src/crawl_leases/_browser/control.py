@@ -22,7 +22,8 @@ EMPTY_PATH = "/crawl-leases-empty-page"
 #: The icon keeps the browser from asking for /favicon.ico.
 EMPTY_PAGE = '<link rel="icon" href="data:,">'
 #: It returns the body, or null after an error.
-FETCH = """([url, timeout]) => fetch(url, {
+FETCH = """([url, method, timeout]) => fetch(url, {
+    method,
     headers: { accept: "text/html,application/xhtml+xml,*/*;q=0.8" },
     credentials: "omit",
     redirect: "manual",
@@ -62,7 +63,7 @@ async def send_from_new_context(
         page.on("response", lambda response: responses.append(response))
         page.on("requestfailed", lambda failed: errors.append(failed.failure))
         timeout = in_time(request.options).get("timeout") or DEFAULT_TIMEOUT
-        text = await result_of(page.evaluate(FETCH, [request.url, round(timeout)]))
+        text = await result_of(page.evaluate(FETCH, [request.url, request.options["method"], round(timeout)]))
     finally:
         with suppress(Exception):  # The browser may be closed.
             await result_of(context.close())

@@ -212,8 +212,8 @@ class Browser(Library[Navigation, SiteResponse, None]):
         """Returns none. They would only show a login, and a context keeps its exit anyway."""
         return {}
 
-    def control_request(self, request: Navigation, url: str) -> Navigation:
-        return Navigation(url, {"timeout": request.options.get("timeout")})
+    def control_request(self, request: Navigation, method: str, url: str) -> Navigation:
+        return Navigation(url, {"timeout": request.options.get("timeout"), "method": method})
 
     def head(self, response: SiteResponse) -> tuple[int, Mapping[str, str]]:
         return response.status, response.headers

@@ -146,8 +146,8 @@ class CurlLibrary(Library[Request, Response, T]):
     def renew(self, request: Request) -> Request:
         return request.renew()
 
-    def control_request(self, request: Request, url: str) -> Request:
-        return request.control_request(url)
+    def control_request(self, request: Request, method: str, url: str) -> Request:
+        return request.control_request(method, url)
 
     def replace_request(self, hop: Request, earlier: Request, response: Response) -> None:
         vars(hop).update(vars(earlier))

@@ -222,8 +222,8 @@ class Request:
             return
         hop.arguments["auth"] = unquote(url.username), unquote(url.password or "")
 
-    def control_request(self, url: str) -> Self:
-        """Returns a GET of this URL without a login or a body."""
+    def control_request(self, method: str, url: str) -> Self:
+        """Returns a request without a login or a body."""
         settings: dict[str, Any] = self.settings | {
             "headers": Headers(),
             "cookies": Cookies(),
@@ -233,7 +233,7 @@ class Request:
         settings["curl_options"] = {key: it for key, it in settings["curl_options"].items() if key not in LOGIN_OPTIONS}
         headers = {name: value for name, value in self.headers.items() if control.keeps_header(name)}
         arguments = self.arguments | dict.fromkeys((*BODY_ARGUMENTS, "auth", "cookies", "cert", "referer", "stream"))
-        return type(self)("GET", url, settings, arguments | {"headers": Headers(headers), "allow_redirects": False})
+        return type(self)(method, url, settings, arguments | {"headers": Headers(headers), "allow_redirects": False})
 
     def _remove(self, arguments: tuple[str, ...], headers: tuple[str, ...]) -> None:
         self.arguments |= dict.fromkeys(arguments)

@@ -13,7 +13,7 @@ it used. `Steps` is a generator that asks the HTTP library's adapter to send the
 from .._responses.outcome import Result
 from .._rule.attempt import SUSPECT_STREAK
 from .case import Case
-from .comparison import ask_other_exits, is_served, request_for
+from .comparison import ask_other_exits, is_served
 from .steps import Steps
 
 
@@ -28,8 +28,8 @@ def is_retried(case: Case, host: str | None) -> Steps[bool]:
         return True  # The program would get an exception, and has no login to lose.
     if not (case.has_control_page or ticket.standing.has_worked):
         return True  # Before its first success, a crawl has no login to lose, and searches for an exit.
-    test = request_for(case.memory.host.controls.page)
-    all_answers = yield from ask_other_exits(case, test, host, is_served, ticket.exit.next_pools)
+    page = case.memory.host.controls.page
+    all_answers = yield from ask_other_exits(case, page, host, is_served, ticket.exit.next_pools)
     answers = [answer.outcome for answer in all_answers if answer.outcome.has_passed_proxy]
     if not answers:
         # No test has reached the site, so the page is retried until it has failed SUSPECT_STREAK times.

@@ -1,20 +1,22 @@
 """Compares the exit of a crawl with others, to find out whether a move would help.
 
-The crawl stays where it is meanwhile, because moving it would cost its login. The tests are control requests, for the
-front page and then for a missing page. The other exits come first, so that the end of an outage cannot make them look
-better.
+The crawl stays where it is meanwhile, because moving it would cost its login. The tests are control requests, for each
+`ControlPage` in turn. The other exits come first, so that the end of an outage cannot make them look better.
 
 These functions are generators that yield the steps of steps.py. A `Case` is the attempt that has failed, and a `Ticket`
 is the right to send one request through a lease. `Page` calls `finds_better_exit` after a streak of failures.
 """
 
 import logging
+import re
 import uuid
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from itertools import takewhile
 from time import monotonic
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 from .._kube.api import exceeds_quota
 from .._lease.wanted import Wanted
@@ -35,10 +37,8 @@ log = logging.getLogger("crawl_leases")
 TESTED_EXITS = 5
 #: The longest wait for each of them, in seconds.
 WAIT_FOR_EXIT = 5.0
-
-
-#: Sends a request through the exit of any ticket.
-Test = Callable[[Ticket], Steps[Outcome]]
+#: A part of a path that cannot be a key or a token: a short word, or a number.
+_PLAIN_SEGMENT = re.compile(r"[a-z._-]{0,16}|v?[0-9]{1,9}")
 
 
 class ExitAnswer(NamedTuple):
@@ -55,17 +55,19 @@ def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps
         failure = attempt_of(case, case.outcome)
     pool.feedback.note_comparison(case.ticket, case.ended)
     answers: list[ExitAnswer] = []
-    tests = list(map(request_for, ControlPage))
-    for test in tests:
-        answers = yield from ask_other_exits(case, test, host, partial(_ends_search, failure))
+    pages = [ControlPage.FRONT, ControlPage.MISSING]
+    if failure.kind is Kind.FORBIDDEN:
+        pages.append(ControlPage.SECTION)
+    for page in pages:
+        answers = yield from ask_other_exits(case, page, host, partial(_ends_search, failure))
         if answers and does_better(answers[-1].attempt, failure):
             has_turn = yield Wait(pool.wait_turn(case.ticket, lambda: deadline.has_passed or pool.is_closed))
             if not has_turn:
                 return False
-            own = yield from _ask(case, test, case.ticket)
-            if does_better(answers[-1].attempt, own.attempt):
+            own = yield from _ask(case, page, case.ticket)
+            if own is not None and does_better(answers[-1].attempt, own.attempt):
                 return True
-            if test is tests[-1]:
+            if page is pages[-1]:
                 return False
         elif not any(answer.attempt.kind in (Kind.OK, Kind.FORBIDDEN) for answer in answers):
             break  # The site is down, so another request would show no more.
@@ -91,26 +93,33 @@ def _is_given_up_by_server(case: Case, answers: list[ExitAnswer]) -> Steps[bool]
 # --- The requests ------------------------------------------------------------------------------
 
 
-def path_of(page: ControlPage) -> str:
-    """A missing page has a new path each time, so that no cache answers for the site."""
-    return "/" if page is ControlPage.FRONT else f"/{uuid.uuid4().hex}"
+def control_for(case: Case, page: ControlPage, ticket: Ticket, *, waits_for_turn: bool = False) -> Control:
+    match page:
+        case ControlPage.FRONT:
+            return Control(ticket, "GET", "/", waits_for_turn)
+        case ControlPage.MISSING:
+            # The path is new each time, so that no cache answers for the site.
+            return Control(ticket, "GET", f"/{uuid.uuid4().hex}", waits_for_turn)
+        case ControlPage.SECTION:
+            return Control(ticket, "OPTIONS", section_of(case.address.url), waits_for_turn)
 
 
-def request_for(page: ControlPage) -> Test:
-    def send(ticket: Ticket) -> Steps[Outcome]:
-        outcome: Outcome | None = yield Control(ticket, path_of(page))
-        return outcome or Outcome(Result.ERROR)
-
-    return send
+def section_of(url: str) -> str:
+    """Returns the URL's path up to its first part that might be a secret."""
+    segments = urlsplit(url).path.split("/")[1:]
+    plain = list(takewhile(_PLAIN_SEGMENT.fullmatch, segments))
+    return "/" + "/".join(plain if plain == segments else [*plain, ""])
 
 
 def is_served(answer: ExitAnswer) -> bool:
     return answer.outcome.result == Result.OK
 
 
-def _ask(case: Case, test: Test, ticket: Ticket) -> Steps[ExitAnswer]:
-    """Runs the test through one exit, and counts it."""
-    outcome = yield from test(ticket)
+def _ask(case: Case, page: ControlPage, ticket: Ticket) -> Steps[ExitAnswer | None]:
+    """Sends a control request through one exit, and counts it. Returns None if the library cannot send it."""
+    outcome: Outcome | None = yield control_for(case, page, ticket)
+    if outcome is None:
+        return None
     case.crawl.pool.reports.count(ticket, **{outcome.counted_as: 1})
     news.note_test(case, ticket, outcome)
     log.debug("a test for %s through %s got: %s", case.address.url, ticket.exit.label, outcome.answer or outcome.result)
@@ -122,7 +131,11 @@ def _ask(case: Case, test: Test, ticket: Ticket) -> Steps[ExitAnswer]:
 
 
 def ask_other_exits(
-    case: Case, test: Test, host: str | None, is_enough: Callable[[ExitAnswer], bool], pools: tuple[str, ...] = ()
+    case: Case,
+    page: ControlPage,
+    host: str | None,
+    is_enough: Callable[[ExitAnswer], bool],
+    pools: tuple[str, ...] = (),
 ) -> Steps[list[ExitAnswer]]:
     """Returns the answers up to the first one that is enough. One exit of each of the further `pools` is asked too."""
     pool = case.crawl.pool
@@ -138,7 +151,9 @@ def ask_other_exits(
                 if ticket is None:
                     break
                 tickets.append(ticket)
-                answer = yield from _ask(case, test, ticket)
+                answer = yield from _ask(case, page, ticket)
+                if answer is None:
+                    return answers
                 answers.append(answer)
                 if is_enough(answer):
                     return answers

@@ -10,7 +10,7 @@ from .._rule.controls import ControlPage, Opinion
 from . import comparison
 from .case import Case, attempt_of
 from .judge import Judge
-from .steps import Control, Steps
+from .steps import Steps
 
 
 class _Answer(NamedTuple):
@@ -36,6 +36,22 @@ def test_exit(case: Case, judge: Judge, host: str | None) -> Steps[Outcome | Non
     return answer.outcome
 
 
+def is_banned_from_section(case: Case, judge: Judge, host: str | None) -> Steps[bool]:
+    """Whether only this exit is refused in the part of the site that has the page. Call it after a good control."""
+    with case.crawl.lock:
+        is_due = judge.needs_section_test(case)
+    own = (yield from _ask(case, ControlPage.SECTION)) if is_due else None
+    if own is None:
+        return False
+    _count_unused(case, own)
+    if own.outcome.result != Result.BANNED:
+        return False
+    with case.crawl.lock:
+        case.memory.host.controls.section_pause.begin(monotonic())
+    others = yield from comparison.ask_other_exits(case, ControlPage.SECTION, host, comparison.is_served)
+    return any(map(comparison.is_served, others))
+
+
 def _second_opinion(case: Case, failure: Attempt, front: _Answer, host: str | None) -> Steps[_Answer]:
     """Asks for a missing page, and returns the answer that counts."""
     controls = case.memory.host.controls
@@ -46,8 +62,7 @@ def _second_opinion(case: Case, failure: Attempt, front: _Answer, host: str | No
         opinion = controls.weigh(failure, front.attempt, missing.attempt)
     was_served = missing.outcome.result == Result.OK
     if opinion is Opinion.NEEDS_OTHER_EXIT:
-        test = comparison.request_for(ControlPage.MISSING)
-        others = yield from comparison.ask_other_exits(case, test, host, comparison.is_served)
+        others = yield from comparison.ask_other_exits(case, ControlPage.MISSING, host, comparison.is_served)
         was_served = any(map(comparison.is_served, others))
         opinion = Opinion.OVERRULES if was_served else Opinion.AGREES
     if opinion is Opinion.AGREES:
@@ -60,7 +75,7 @@ def _second_opinion(case: Case, failure: Attempt, front: _Answer, host: str | No
 
 
 def _ask(case: Case, page: ControlPage) -> Steps[_Answer | None]:
-    outcome: Outcome | None = yield Control(case.ticket, comparison.path_of(page), waits_for_turn=True)
+    outcome: Outcome | None = yield comparison.control_for(case, page, case.ticket, waits_for_turn=True)
     if outcome is None:
         return None
     if case.redirects_to_refusal and outcome.redirect == case.outcome.redirect:

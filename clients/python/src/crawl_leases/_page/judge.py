@@ -56,6 +56,9 @@ class Judge:
             return False
         return self._retries.needs_second_opinion(case.memory.host, attempt_of(case, case.outcome), control)
 
+    def needs_section_test(self, case: Case) -> bool:
+        return self._retries.needs_section_test(case.memory.host, attempt_of(case, case.outcome))
+
     def succeed(self, case: Case) -> Ruling:
         """Records a success, which may show that the exits of earlier attempts were at fault."""
         # Only the end of such a redirect shows whether the host works.

@@ -232,6 +232,8 @@ class Page:
             return Examined(case._replace(lacks_control=True))
         if answer.result != Result.OK:
             case = yield from self._compare_before_giving_up(case)
+        elif (yield from control.is_banned_from_section(case, self._judge, self._paced_host)):
+            return Examined(case._replace(has_better_exit=True))
         return Examined(case, answer)
 
     def _open_case(self, ticket: Ticket, sent: Sent) -> Case:

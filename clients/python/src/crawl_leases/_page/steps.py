@@ -33,12 +33,13 @@ class CloseIdleConnections(NamedTuple):
 
 
 class Control(NamedTuple):
-    """Send a GET to the page's origin that has no login, stores no cookie and follows no redirect.
+    """Send a request to the page's origin that has no login, stores no cookie and follows no redirect.
 
     Answer with its `Outcome`, or with None if it was not sent.
     """
 
     ticket: Ticket
+    method: str
     path: str
     #: Whether it has to wait for the lease's pace, because the ticket's own turn is used.
     waits_for_turn: bool = False

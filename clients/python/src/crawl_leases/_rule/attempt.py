@@ -118,7 +118,7 @@ class Attempt:
     has_login: bool = False
     tie: Tie = Tie.LOOSE
     other_leases: OtherLeases = OtherLeases.AVAILABLE
-    #: Whether the client can send a request without its login.
+    #: Whether the client can send control requests. Only the forwarder has clients that cannot.
     can_omit_login: bool = True
     #: Whether a comparison has found a better exit.
     has_better_exit: bool = False

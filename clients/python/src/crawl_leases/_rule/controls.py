@@ -1,14 +1,15 @@
 """Decides which page a control request asks for, and what its answer proves.
 
-A control request is an anonymous GET that tests an exit. It never repeats a request of the program, which might advance
-a cursor or show a login. So it asks for the front page, although that can mislead in two ways: a cache may serve it to
-banned exits, and many APIs refuse it to everybody. If a page depends on such an answer, a path that does not exist
-gives a second opinion.
+A control request tests an exit without any login. It never repeats a request of the program, which might advance a
+cursor. So it asks for the front page, although that can mislead: a cache may serve it to banned exits, many APIs refuse
+it to everybody, and a ban may cover only a part of the site. If a page depends on such an answer, a path that does not
+exist gives a second opinion. A crawl that cannot retry through other exits finally tests the section of its page.
 """
 
 import math
 from enum import Enum, auto
 
+from .._lease.pace import MAX_PAUSE
 from .attempt import PATIENCE, Attempt, Kind
 
 
@@ -16,6 +17,8 @@ class ControlPage(Enum):
     FRONT = auto()
     #: A random path. Any answer that is no failure, usually a 404, counts as served.
     MISSING = auto()
+    #: The path of the page that has failed, with the method OPTIONS, which does not fetch it.
+    SECTION = auto()
 
 
 class Access(Enum):
@@ -39,6 +42,18 @@ class Opinion(Enum):
     OVERRULES = auto()
 
 
+class Pause:
+    """Makes a test ever rarer while it finds nothing."""
+
+    def __init__(self) -> None:
+        self.until = -math.inf
+        self._seconds = PATIENCE
+
+    def begin(self, now: float) -> None:
+        self.until = now + self._seconds
+        self._seconds = min(2 * self._seconds, MAX_PAUSE)
+
+
 class Controls:
     """What the control requests to one host have shown."""
 
@@ -47,8 +62,8 @@ class Controls:
         self.access = Access.UNKNOWN
         #: The ways in which the front page has failed.
         self._front_failures: set[Kind] = set()
-        self._next_opinion_at = -math.inf
-        self._opinion_pause = PATIENCE
+        self._opinion_pause = Pause()
+        self.section_pause = Pause()
 
     def note(self, control: Attempt) -> None:
         """Records the answer for `page`."""
@@ -82,14 +97,13 @@ class Controls:
     # --- The second opinion --------------------------------------------------------------------
 
     def may_ask_missing_page(self, now: float) -> bool:
-        return self.page is ControlPage.FRONT and now >= self._next_opinion_at
+        return self.page is ControlPage.FRONT and now >= self._opinion_pause.until
 
     def weigh(self, attempt: Attempt, front: Attempt, missing: Attempt) -> Opinion:
         """Compares the two answers through the exit of the attempt. Each failure postpones the next such test."""
         if missing.kind is Kind.OK:
             return Opinion.AGREES if front.kind is Kind.OK else Opinion.OVERRULES
-        self._next_opinion_at = missing.ended + self._opinion_pause
-        self._opinion_pause *= 2
+        self._opinion_pause.begin(missing.ended)
         if missing.kind is not attempt.kind or missing.kind is front.kind:
             return Opinion.AGREES
         return Opinion.NEEDS_OTHER_EXIT if missing.kind is Kind.FORBIDDEN else Opinion.OVERRULES

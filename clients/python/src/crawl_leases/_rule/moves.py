@@ -105,6 +105,5 @@ def _may_skip_comparison(host: Host, attempt: Attempt) -> bool:
     if not attempt.keeps_exit:
         # It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.
         return not (attempt.is_error_page or host.has_tripped_breaker)
-    # A browser can compare only whether a tunnel opens, which shows no refusal.
     has_no_test = attempt.is_refusal and not attempt.can_omit_login
     return has_no_test and (attempt.tie is Tie.LOOSE or attempt.is_gateway)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from .._lease.pace import MAX_PAUSE
 from . import moves
-from .attempt import DEFAULT_RETRIES, PATIENCE, RETRY_DEADLINE, SUSPECT_STREAK, Attempt, Kind, Stopwatch
+from .attempt import DEFAULT_RETRIES, PATIENCE, RETRY_DEADLINE, SUSPECT_STREAK, Attempt, Kind, Stopwatch, Tie
 from .backoff import NO_BACKOFF, backoff
 from .breaker import BREAKER_FAILURES
 from .controls import Access
@@ -163,6 +163,12 @@ class Retries:
             return False
         # The page would be given up. That is right for a single bad page that other exits have not got either.
         return (attempt.keeps_exit and attempt.is_refusal) or host.failed_pages > 1 or host.is_flaky(attempt.ended)
+
+    def needs_section_test(self, host: Host, attempt: Attempt) -> bool:
+        """Whether to compare exits before the page is given up although its control request was served."""
+        is_stuck = attempt.keeps_exit and attempt.kind is Kind.FORBIDDEN and attempt.tie is not Tie.REQUIRED
+        is_due = attempt.ended >= host.controls.section_pause.until
+        return is_stuck and is_due and self._strikes.would_be_last(host, attempt)
 
     # --- The finding ---------------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """Adds the proxy's password to a request and reads its response, between the last middleware and the download handler.
 
 Scrapy's signals let us act there. No cache, job folder or other middleware gets the password, and the cache stores no
-ban page. A control request is our own anonymous GET, which tests an exit.
+ban page. A control request is our own anonymous request, which tests an exit.
 
 On the way, this module counts the bytes that the request costs, and closes a gateway's connection after a failure.
 """
@@ -44,8 +44,8 @@ from .slots import Place, Slots
 EXIT_IP = "lease_exit_ip"
 #: Key in `meta` of a request for which the cache has a ban page.
 REFRESH = "lease_refresh"
-#: Key in `meta` of a control request, with its URL.
-CONTROL_URL = "lease_control_url"
+#: Key in `meta` of a control request, with its method and URL.
+CONTROL = "lease_control"
 _ABSENT = object()
 
 
@@ -109,7 +109,7 @@ def _check_sticky_keys(settings: BaseSettings) -> None:
 
 def _keep_anonymous(request: Request) -> None:
     """Takes the headers out of a control request that middlewares have added, or drops it if they have done more."""
-    if (request.method, request.url, request.body) != ("GET", request.meta[CONTROL_URL], b""):
+    if (request.method, request.url, request.body) != (*request.meta[CONTROL], b""):
         raise IgnoreRequest
     for name in [name for name in request.headers if not keeps_header(name)]:
         del request.headers[name]

@@ -24,7 +24,7 @@ from .._responses.outcome import Outcome, Result
 from .._responses.proxy_errors import record_failure
 from .browser import is_navigation_error
 from .cookies import Cookies
-from .download import CONTROL_URL, Download, Downloads
+from .download import CONTROL, Download, Downloads
 from .futures import without_blocking
 from .repeats import Repeats
 from .stop import Stop
@@ -88,8 +88,8 @@ class Investigation:
             case CloseIdleConnections():
                 self._downloads.connections.close_unused()
                 return None
-            case Control(ticket, path, waits_for_turn):
-                request = _control_request(failed, download, path)
+            case Control(ticket, method, path, waits_for_turn):
+                request = _control_request(failed, download, method, path)
 
                 def gives_up() -> bool:
                     return self._stop.gives_up(request) or deadline.has_passed
@@ -143,7 +143,7 @@ class Investigation:
         return cursor.expect(Done)
 
 
-def _control_request(failed: Request, download: Download, path: str) -> Request:
+def _control_request(failed: Request, download: Download, method: str, path: str) -> Request:
     """Returns a plain Request, because a subclass may add a body or headers again."""
     url = control.url_of(failed.url, path)
     sent = failed.headers.copy()
@@ -151,6 +151,6 @@ def _control_request(failed: Request, download: Download, path: str) -> Request:
         # Scrapy may be unable to decode what the browser accepts.
         sent.update({name: it for name, it in download.page_watch.headers.items() if name != "accept-encoding"})
     headers = {name: values for name, values in sent.items() if control.keeps_header(name)}
-    meta = failed.meta | {CONTROL_URL: url}
+    meta = failed.meta | {CONTROL: (method, url)}
     meta |= dict.fromkeys(["dont_cache", "dont_retry", "dont_redirect", "dont_merge_cookies"], True)
-    return Request(url, NO_CALLBACK, headers=headers, meta=meta)
+    return Request(url, NO_CALLBACK, method, headers=headers, meta=meta)

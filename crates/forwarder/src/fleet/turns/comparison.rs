@@ -75,7 +75,11 @@ impl Attempts {
         // If another exit gets an error page too, further exits would only get the same.
         let is_enough =
             |other: &Attempt| other.kind == Kind::Ok || does_better(other, &last.attempt);
-        for page in [ControlPage::Front, ControlPage::Missing] {
+        let section = (last.attempt.kind == Kind::Forbidden).then_some(ControlPage::Section);
+        for page in [ControlPage::Front, ControlPage::Missing]
+            .into_iter()
+            .chain(section)
+        {
             let answers = self.ask_other_exits(own, page, is_enough).await?;
             let Some(better) = answers.last().filter(|it| does_better(it, &last.attempt)) else {
                 // No other exit does better. The next test page is worth a try only if the site is up.

@@ -36,12 +36,39 @@ impl Attempts {
         if needs_second_opinion && wait_for_control(usage, last).await {
             control = Box::pin(self.ask_second_opinion(usage, last, control)).await?;
         }
-        let controls = &self.host.lock().rule.controls;
-        if controls.proves_nothing(&last.attempt, &control.attempt) {
+        let proves_nothing = {
+            let controls = &self.host.lock().rule.controls;
+            controls.proves_nothing(&last.attempt, &control.attempt)
+        };
+        if proves_nothing {
             last.attempt.has_control_page = false;
             return Some(None);
         }
+        if is_served(&control.attempt) && Box::pin(self.is_banned_from_section(usage, last)).await?
+        {
+            last.attempt.has_better_exit = true;
+            return Some(None);
+        }
         Some(Some(control))
+    }
+
+    /// Whether only this exit is refused in the part of the site that has the page.
+    async fn is_banned_from_section(&mut self, usage: &mut Usage, last: &Reported) -> Option<bool> {
+        let is_due = self
+            .retries
+            .needs_section_test(&self.host.lock().rule, &last.attempt);
+        if !(is_due && wait_for_control(usage, last).await) {
+            return Some(false);
+        }
+        let page = ControlPage::Section;
+        let own = self.hand_over(usage, TurnPurpose::Comparison(page)).await?;
+        if own.attempt.kind != Kind::Forbidden {
+            return Some(false);
+        }
+        let now = self.now();
+        self.host.lock().rule.controls.section_pause.begin(now);
+        let others = self.ask_other_exits(usage, page, is_served).await?;
+        Some(others.iter().any(is_served))
     }
 
     pub(super) fn control_page(&self) -> ControlPage {
@@ -63,7 +90,6 @@ impl Attempts {
             let controls = &mut self.host.lock().rule.controls;
             controls.weigh(&last.attempt, &front.attempt, &missing.attempt)
         };
-        let is_served = |answer: &Attempt| answer.kind == Kind::Ok;
         let was_served = match opinion {
             Opinion::Agrees => return Some(front),
             Opinion::Overrules => is_served(&missing.attempt),
@@ -82,4 +108,8 @@ impl Attempts {
         self.host.lock().rule.controls.use_missing_page(was_served);
         Some(missing)
     }
+}
+
+fn is_served(answer: &Attempt) -> bool {
+    answer.kind == Kind::Ok
 }

@@ -65,6 +65,7 @@ impl Attempts {
             "anonymousControl": (!is_control).then_some(true),
             "anonymous": is_control.then_some(true),
             "frontPage": is_control.then_some(true),
+            "section": (control_page == Some(ControlPage::Section)).then_some(true),
             "path": (control_page == Some(ControlPage::Missing)).then(missing_path),
         })
     }

@@ -5,7 +5,7 @@
 //! proxy for a tunnel to the target of its health check. A *streak* is a run of failures without a success in between.
 
 use super::Retries;
-use crate::retry::attempt::{Attempt, DEFAULT_RETRIES, Kind, MAX_PAUSE, SUSPECT_STREAK};
+use crate::retry::attempt::{Attempt, DEFAULT_RETRIES, Kind, MAX_PAUSE, SUSPECT_STREAK, Tie};
 use crate::retry::host::Host;
 
 /// The length of a streak through a gateway that causes a control request.
@@ -83,6 +83,14 @@ impl Retries {
         // not got either.
         let may_be_banned = attempt.keeps_exit() && attempt.is_refusal();
         may_be_banned || host.failed_pages > 1 || host.is_flaky(attempt.ended)
+    }
+
+    /// Whether to compare exits before the page is given up although its control request was served.
+    pub(crate) fn needs_section_test(&self, host: &Host, attempt: &Attempt) -> bool {
+        let is_stuck =
+            attempt.keeps_exit() && attempt.kind == Kind::Forbidden && attempt.tie != Tie::Required;
+        let is_due = attempt.ended >= host.controls.section_pause.until;
+        is_stuck && is_due && self.strikes.would_be_last(host, attempt)
     }
 }
 
