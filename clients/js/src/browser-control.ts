@@ -21,7 +21,7 @@ export async function sendFromNode(
   user: string,
   checksCertificate: boolean,
 ): Promise<Reply<null>> {
-  const { url } = control;
+  const { url, method } = control;
   const { protocol, host, hostname, port, pathname } = new URL(url);
   const headers = { host, accept: "text/html,*/*", ...control.headers, "accept-encoding": "identity" };
   let options: RequestOptions = { path: url, headers: { ...headers, ...forwarder.authorization(user) }, agent: false };
@@ -31,7 +31,7 @@ export async function sendFromNode(
     const tls = { socket, host: name, servername: isIP(name) ? "" : name, rejectUnauthorized: checksCertificate };
     options = { path: pathname, headers, createConnection: () => connect(tls) };
   }
-  const sent = request(forwarder.origin, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const sent = request(forwarder.origin, { ...options, method, signal: AbortSignal.timeout(TIMEOUT_MS) });
   try {
     // An error after the headers shows when the body is read.
     sent.on("error", () => {}).end();

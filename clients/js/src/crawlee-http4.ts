@@ -28,7 +28,7 @@ type Request4 = { url: string; method: string; headers: Record<string, string>; 
 
 /** Converts a control request. It gets neither the session nor the jar of the failed request. */
 function toRequest4(control: ControlRequest, { given }: Request4): Request4 {
-  const request = new Request(control.url, { headers: control.headers, redirect: "manual" });
+  const request = new Request(control.url, { method: control.method, headers: control.headers, redirect: "manual" });
   return { ...control, request, given: { ignoreTlsErrors: given.ignoreTlsErrors } };
 }
 

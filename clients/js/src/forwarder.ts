@@ -99,6 +99,8 @@ export interface Turn {
   hop?: boolean;
   /** The path of a control request, if that is not the front page. */
   path?: string;
+  /** Whether a control request tests the part of the site that has the failed page. */
+  section?: boolean;
   /** How long to wait. With 0, the wait is over. */
   seconds?: number;
   /** Why the page gets no exit, or what the proxy or the site has answered if it was given up. */

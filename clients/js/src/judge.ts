@@ -63,7 +63,7 @@ export class Judge {
     sender: Sender<R, T>,
     deadline: Deadline,
   ): Promise<Attempt<unknown>> {
-    const control = controlRequestFor(failed, turn.path);
+    const control = controlRequestFor(failed, turn);
     let reply: Reply<unknown>;
     try {
       reply = await receive(sender.sendControl(control, failed, turn.user, deadline.signal), deadline);
