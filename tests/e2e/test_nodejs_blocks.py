@@ -118,7 +118,7 @@ def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(
 
 @pytest.mark.parametrize(("served", "reach"), [("/", "for some pages, through"), ("/robots.txt", "through")])
 def test_the_warning_says_whether_only_some_pages_are_blocked(shop, capfd, served, reach):
-    shop.policy = lambda visit: block_page("imperva") if "page" in visit.path else None
+    shop.policy = lambda visit: None if visit.path == served else block_page("imperva")
     program = """
         const fetch = leaseFetch({ tls });
         await fetch(good);
