@@ -21,7 +21,7 @@ export interface LeaseOptions {
   session?: string;
   /** Whether the crawl rotates through the pool. By default it does, unless it may have logged in. */
   rotate?: boolean;
-  /** How many requests go through one proxy at a time. The default is one, and up to eight if proxies are scarce. */
+  /** How many requests go through one proxy at a time. By default, the forwarder allows one to eight. */
   requestsPerProxy?: number;
   /** The host that leases are taken for, whatever host a request goes to. Name it for a browser context. */
   site?: string;
