@@ -59,7 +59,8 @@ def test_pages_that_fail_everywhere_cost_no_exit(shop, tmp_path):
     assert run.parsed == set(good)
     assert set(run.results) == set(urls)
     assert cooldowns(shop) == set()
-    assert sum(visit.path == "/crash/0" for visit in shop.visits) <= 6, "Scrapy adds no retries"
+    assert sum(visit.path == "/crash/0" for visit in shop.visits) <= 6
+    assert "retry/count" not in run.log, "Scrapy adds no retries"
 
 
 @pytest.mark.group("slow")
