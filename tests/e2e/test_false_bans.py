@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from crawling.proxy_sites import wait_for_refusal
 from crawling.rounds import Request, one_by_one, send
-from crawling.run import Run, crawl, pages
+from crawling.run import crawl, pages
 from crawling.system import cooldowns, pools, wait_for
 from crawling.web import EXITS, FORBIDDEN
 from libraries import FETCH, IN_NODE
@@ -76,22 +76,20 @@ def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop, library
 def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
     """After 40 requests the site refuses the spider's cookie through every exit, so no exit is at fault.
 
-    The spider must warn instead of reporting bans, and gets its other pages when the test lifts the ban.
+    A control request has no cookie and works, so the spider gets the refusals, as it would through a plain proxy.
     """
-    is_banned = True
 
     def policy(visit):
         if "cookie" not in visit.headers:
             return 200, {"Set-Cookie": "visitor=1; Path=/"}, "Hello"
-        return FORBIDDEN if is_banned and len(shop.visits) > 40 else None
+        return FORBIDDEN if len(shop.visits) > 40 else None
 
     shop.policy = policy
     urls = pages(shop.http, 80)
-    with Run(tmp_path, urls) as run:
-        wait_for("the warning", lambda: "check your headers, cookies and login" in run.log or cooldowns(shop))
-        assert cooldowns(shop) == set()
-        is_banned = False
-    assert run.parsed == set(urls)
+    run = crawl(tmp_path, urls)
+    assert 0 < len(run.parsed) < len(urls)
+    assert set(run.results) == set(urls)
+    assert "check their URLs and your login" in run.log
     assert cooldowns(shop) == set()
 
 

@@ -29,7 +29,7 @@ export const VERDICTS = {
     "The site refuses every request, so check your headers, cookies and login. If those are right, crawl it more gently or use other proxies.",
   stalled: "No request has ended lately. The site is slow, or requests wait for their turn; see kubectl px why.",
   mostlyBanned: "The site has banned most proxies{advice}",
-  manyLost: 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.',
+  manyLost: 'Many pages have failed ("{answer}"), so check their URLs and your login before you retry them.',
   manyErrors: "Many requests have got no response, so check the proxies with kubectl px why.",
   manyRefusals: "The site has refused many requests{advice}",
   loneStatus:

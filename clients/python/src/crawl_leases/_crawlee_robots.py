@@ -37,9 +37,8 @@ FORBIDDEN_AGE = 3600.0
 #: The pause before the file is fetched again doubles with each failure.
 FIRST_PAUSE = 2.0
 MAX_PAUSE = 30.0
-#: The refusals of the file after which a site's pages are tried without it. A site may forbid just that file and its
-#: home page, as a storage bucket does. The pauses between that many reads are long enough for a short ban to end.
-REFUSALS_BEFORE_TRIAL = 4
+#: The reads that end in a refusal, after which the pages are tried anyway. A site may forbid just the file.
+REFUSALS_BEFORE_TRIAL = 2
 #: The text that stands for a file which the site does not have. An empty robots.txt allows every page.
 ALLOWS_ALL = ""
 
@@ -155,11 +154,6 @@ class _Files:
 
     async def _read(self, site: _Site) -> None:
         """Makes one attempt to fetch the file, and records the result in `site`."""
-        # The file may be forbidden for everyone, or our exits may be banned. The home page shows which is the case.
-        if site.refusals and not site.has_worked:
-            home_page_works = await self._works(site.url.with_path("/"))
-            if home_page_works:
-                site.has_worked = True
         # A refusal is final only if the site has worked before it, and not just while it was on its way.
         had_worked_before = site.has_worked
         try:
@@ -179,12 +173,6 @@ class _Files:
             log.warning("%s: %r", message, error)
             site.error = error if isinstance(error, LeaseError) else LeaseError(f"{message}: {error!r}")
         site.reads += 1
-
-    async def _works(self, url: URL) -> bool:
-        try:
-            return await self._get_unless_banned(url) is not None
-        except Exception:
-            return False
 
     async def _get_unless_banned(self, url: URL) -> str | None:
         """Returns the text, or None for what looks like a ban. A rate limit or a server error raises an error."""

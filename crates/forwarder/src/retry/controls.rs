@@ -98,7 +98,7 @@ impl Controls {
     }
 
     /// Whether a served control page shows that the exit was not the cause of this failure.
-    pub(super) fn clears_exit(&self, attempt: &Attempt) -> bool {
+    pub(crate) fn clears_exit(&self, attempt: &Attempt) -> bool {
         self.page == ControlPage::Missing || self.front_failures.contains(&attempt.kind)
     }
 

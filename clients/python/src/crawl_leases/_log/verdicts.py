@@ -54,7 +54,7 @@ class State(Enum):
     DROPPED = "The crawl has stopped before all of its downloads had ended, so pages or files are missing."
     STALLED = "No request has ended lately. The site is slow, or requests wait for their turn; see kubectl px why."
     MOSTLY_BANNED = "The site has banned most proxies{advice}"
-    MANY_LOST = 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.'
+    MANY_LOST = 'Many pages have failed ("{answer}"), so check their URLs and your login before you retry them.'
     MANY_ERRORS = "Many requests have got no response, so check the proxies with kubectl px why."
     MANY_REFUSALS = "The site has refused many requests{advice}"
     LONE_STATUS = (

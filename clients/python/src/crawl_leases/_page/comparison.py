@@ -67,8 +67,6 @@ def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps
             own = yield from _ask(case, page, case.ticket)
             if own is not None and does_better(answers[-1].attempt, own.attempt):
                 return True
-            if page is pages[-1]:
-                return False
         elif not any(answer.attempt.kind in (Kind.OK, Kind.FORBIDDEN) for answer in answers):
             break  # The site is down, so another request would show no more.
     return (yield from _is_given_up_by_server(case, answers))

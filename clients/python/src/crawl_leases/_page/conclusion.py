@@ -1,7 +1,7 @@
 """The steps that end an attempt: they get the ruling on it, carry that out, and count its requests.
 
 A `Case` is the attempt, and a `Ruling` is what a `Judge` has decided about it. `control` is the outcome of its control
-request, which has tested the exit or None if there was none.
+request, which has tested the exit, or None if there was none.
 
 `Page._decide` calls the public functions in the order of this file, and all but the last with the lock of the crawl.
 """

@@ -2,20 +2,15 @@
 
 from dataclasses import replace
 from time import monotonic
-from typing import NamedTuple
 
 from .._responses.outcome import Outcome, Result
 from .._rule.attempt import Attempt
 from .._rule.controls import ControlPage, Opinion
 from . import comparison
 from .case import Case, attempt_of
+from .comparison import ExitAnswer
 from .judge import Judge
 from .steps import Steps
-
-
-class _Answer(NamedTuple):
-    outcome: Outcome
-    attempt: Attempt
 
 
 def test_exit(case: Case, judge: Judge, host: str | None) -> Steps[Outcome | None]:
@@ -52,7 +47,7 @@ def is_banned_from_section(case: Case, judge: Judge, host: str | None) -> Steps[
     return any(map(comparison.is_served, others))
 
 
-def _second_opinion(case: Case, failure: Attempt, front: _Answer, host: str | None) -> Steps[_Answer]:
+def _second_opinion(case: Case, failure: Attempt, front: ExitAnswer, host: str | None) -> Steps[ExitAnswer]:
     """Asks for a missing page, and returns the answer that counts."""
     controls = case.memory.host.controls
     missing = yield from _ask(case, ControlPage.MISSING)
@@ -74,7 +69,7 @@ def _second_opinion(case: Case, failure: Attempt, front: _Answer, host: str | No
     return missing
 
 
-def _ask(case: Case, page: ControlPage) -> Steps[_Answer | None]:
+def _ask(case: Case, page: ControlPage) -> Steps[ExitAnswer | None]:
     outcome: Outcome | None = yield comparison.control_for(case, page, case.ticket, waits_for_turn=True)
     if outcome is None:
         return None
@@ -82,9 +77,9 @@ def _ask(case: Case, page: ControlPage) -> Steps[_Answer | None]:
         outcome = replace(case.outcome, result=Result.BANNED)  # This redirect is how the site bans.
     elif case.redirected and outcome.redirect == case.address.host_and_path:
         outcome = replace(case.outcome, redirect=outcome.redirect)  # It would fail in the same way as the page.
-    return _Answer(outcome, replace(attempt_of(case, outcome), ended=monotonic()))
+    return ExitAnswer(outcome, replace(attempt_of(case, outcome), ended=monotonic()))
 
 
-def _count_unused(case: Case, answer: _Answer) -> None:
+def _count_unused(case: Case, answer: ExitAnswer) -> None:
     """Counts a request whose answer the judge does not get."""
     case.crawl.pool.reports.count(case.ticket, **{answer.outcome.counted_as: 1})

@@ -61,15 +61,15 @@ class Judge:
 
     def succeed(self, case: Case) -> Ruling:
         """Records a success, which may show that the exits of earlier attempts were at fault."""
-        # Only the end of such a redirect shows whether the host works.
-        if not case.redirects_to_refusal:
-            ticket = case.ticket
-            if case.outcome.is_served:
-                news.note_working_pool(case)
-            case.crawl.pool.feedback.set_backoff(ticket, NO_BACKOFF)
-            attempt = Attempt(ticket.exit.name, Kind.OK, ticket.started, monotonic())
-            for strike in self._retries.succeed(case.memory.host, attempt):
-                _pause(case.crawl, case.memory, self._failures[strike])
+        if case.redirects_to_refusal:
+            return Ruling(case.progress, tries_again=False)  # Only its end shows whether the site serves this exit.
+        ticket = case.ticket
+        if case.outcome.is_served:
+            news.note_working_pool(case)
+        case.crawl.pool.feedback.set_backoff(ticket, NO_BACKOFF)
+        attempt = Attempt(ticket.exit.name, Kind.OK, ticket.started, monotonic())
+        for strike in self._retries.succeed(case.memory.host, attempt):
+            _pause(case.crawl, case.memory, self._failures[strike])
         return Ruling(case.progress, tries_again=False, proxy_result="OK")
 
     def blame(self, crawl: Crawl, memory: HostMemory, ticket: Ticket, refusal: Outcome) -> None:
@@ -115,7 +115,7 @@ class Judge:
         return Ruling(
             progress,
             tries_again=decision.delay is not None,
-            proxy_result=_proxy_result(failure, decision),
+            proxy_result=_proxy_result(failure, decision, is_cleared=host.controls.clears_exit(attempt)),
             falls_back=decision.falls_back,
             returns_challenge=attempt.returns_challenge,
             parting_report=report if is_parting_report else None,
@@ -144,9 +144,12 @@ class Judge:
         )
 
 
-def _proxy_result(failure: FailedAttempt, decision: Decision) -> str | None:
-    """Returns "OK" or "Error" if the attempt shows whether its proxy works."""
-    if failure.control == Result.OK:
+def _proxy_result(failure: FailedAttempt, decision: Decision, *, is_cleared: bool) -> str | None:
+    """Returns "OK" or "Error" if the attempt shows whether its exit works.
+
+    A front page that banned exits get too must not count, or the server would take their ban for a rate limit.
+    """
+    if failure.control == Result.OK and is_cleared:
         return "OK"
     return "Error" if decision.owner is Owner.PROXY else None
 

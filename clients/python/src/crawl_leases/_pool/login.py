@@ -106,7 +106,10 @@ class Login:
 
     def note_sending(self) -> None:
         """A request has a cookie or an Authorization header. After a POST, the crawl stays where that was sent."""
-        if self._last_post is not None and not self.has_logged_in:
+        if self._last_post is None or self.has_logged_in:
+            return
+        member, exit = self._last_post
+        if member.holding.has_exit(exit):
             self.has_logged_in = True
             self.sign = LoginSign.SENT
             self._lease_and_exit = self._last_post

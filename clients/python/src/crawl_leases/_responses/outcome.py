@@ -40,7 +40,6 @@ REFUSALS = (Result.BANNED, Result.RATE_LIMITED)
 class Verdict(StrEnum):
     """Who is at fault for an attempt, as the log and Scrapy's stats name it."""
 
-    OK = "ok"
     BAD_PAGE = "bad page"
     BANNED_EXIT = "banned exit"
     PAUSED_EXIT = "paused exit"

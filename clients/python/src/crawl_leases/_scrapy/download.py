@@ -46,6 +46,8 @@ EXIT_IP = "lease_exit_ip"
 REFRESH = "lease_refresh"
 #: Key in `meta` of a control request, with its method and URL.
 CONTROL = "lease_control"
+#: The arguments of scrapy-impersonate that a control request keeps. Others may carry a login.
+_CURL_ARGUMENTS = {"akamai", "extra_fp", "http_version", "ja3", "verify"}
 _ABSENT = object()
 
 
@@ -115,6 +117,9 @@ def _keep_anonymous(request: Request) -> None:
         del request.headers[name]
     # A browser would add its cookies, follow redirects and run the page.
     request.meta.pop("playwright", None)
+    request.meta.pop("impersonate_curl_options", None)
+    arguments = request.meta.get("impersonate_args", {})
+    request.meta["impersonate_args"] = {name: arguments[name] for name in arguments.keys() & _CURL_ARGUMENTS}
 
 
 class Downloads:

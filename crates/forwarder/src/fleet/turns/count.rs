@@ -10,7 +10,8 @@ use crate::retry::Kind;
 
 impl Attempts {
     /// Counts a request for the lease, its pace and the plan, which decides about leases.
-    pub(super) fn count(&self, reported: &Reported) {
+    /// `proves_exit` says that a success shows that the site serves pages to this exit.
+    pub(super) fn count(&self, reported: &Reported, proves_exit: bool) {
         let attempt = &reported.attempt;
         self.count_for_lease(reported);
         count_for_pace(reported);
@@ -26,7 +27,7 @@ impl Attempts {
         match attempt.kind {
             // The request has not reached the site.
             Kind::ProxyError | Kind::NoTunnel => {},
-            Kind::Ok => self.count_accepted(reported),
+            Kind::Ok => self.count_accepted(reported, proves_exit),
             Kind::NoResponse
             | Kind::ServerError
             | Kind::Forbidden
@@ -53,7 +54,7 @@ impl Attempts {
     }
 
     /// Records that the site has accepted a request. Unless the response is a redirect, the page has come.
-    fn count_accepted(&self, reported: &Reported) {
+    fn count_accepted(&self, reported: &Reported, proves_exit: bool) {
         let fleet = &self.fleet;
         let refused_at = None;
         fleet
@@ -61,7 +62,7 @@ impl Attempts {
             .lock()
             .state
             .record_response(reported.lease, refused_at);
-        if reported.report.redirect.is_some() {
+        if reported.report.redirect.is_some() || !proves_exit {
             return;
         }
         reported.record_success();

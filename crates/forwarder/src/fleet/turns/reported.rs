@@ -174,7 +174,15 @@ impl Attempts {
         ) {
             self.record_login(usage, &reported);
         }
-        self.count(&reported);
+        // A front page that banned exits get too would make the server take their ban for a rate limit.
+        let proves_exit = match purpose {
+            TurnPurpose::Fetch | TurnPurpose::Retry | TurnPurpose::Follow => true,
+            TurnPurpose::Control(_, failed) => {
+                self.host.lock().rule.controls.clears_exit(&failed.attempt)
+            },
+            TurnPurpose::Comparison(_) => false,
+        };
+        self.count(&reported, proves_exit);
         self.client.failure = reported.describe_failure();
         Some(reported)
     }
