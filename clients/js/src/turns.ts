@@ -230,7 +230,8 @@ export class Turns<R extends PageRequest> {
     const challenge = attempt.block && isChallenge(attempt.block) && !attempt.reply?.hasFailedChallenge;
     const isForProgram = challenge && this.forwarder.hasSession && !this.raisesRefused;
     const sent = { turn, address, host, request, chain, started, isRepetition, followsFailure };
-    const report = { ...attempt.report, ...this.#logins.record(request, attempt), robotsTxt: isRobotsTxt(request) || undefined };
+    const robotsTxt = isRobotsTxt(request) || undefined;
+    const report = { ...attempt.report, ...this.#logins.record(request, attempt), robotsTxt };
     return { ...sent, attempt, report, challenge, isForProgram };
   }
 

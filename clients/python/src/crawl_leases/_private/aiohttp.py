@@ -55,7 +55,7 @@ def when_connected(request: Any, callback: Callable[[Any], None]) -> None:
 def with_last_step(request_class: Any, step: Callable[[ClientRequest], None]) -> Any:
     """Returns a subclass whose requests pass `step` after all middlewares, each time that they are sent."""
 
-    class WithLastStep(request_class):
+    class WithLastStep(request_class):  # type: ignore[misc]
         async def send(self, connection: Any) -> Any:
             step(self)
             return await super().send(connection)
