@@ -4,11 +4,11 @@
 //! once, or have an effect. A *free* retry uses none of the page's retries. A *control request* asks the same exit for
 //! the front page.
 
-use super::attempt::{Attempt, MAX_PAUSE};
+use super::attempt::{Attempt, Kind, MAX_PAUSE};
 use super::backoff::backoff;
 use super::table::{Owner, Row};
 
-/// The free retries of a hop before its chain starts again at the first URL.
+/// The free retries of a hop before its chain may start again at the first URL.
 const HOP_RETRIES: u32 = 3;
 /// The free retries of a hop that has got a block page.
 const BLOCKED_HOP_RETRIES: u32 = 1;
@@ -59,7 +59,9 @@ impl Hops {
             return Restart::FirstUrl;
         }
         if !attempt.is_block {
-            return if row.pauses_exit {
+            // A server error is no ban, so nothing is gained by repeating the first URL. Only a 503 may be one.
+            let is_server_error = attempt.kind == Kind::ServerError && attempt.status != Some(503);
+            return if row.pauses_exit || (is_server_error && self.retries >= self.limit) {
                 Restart::Hop
             } else {
                 self.take_retry(self.limit)

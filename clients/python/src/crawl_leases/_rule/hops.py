@@ -6,13 +6,14 @@ and if it is a block page that refuses everybody, other exits would be blamed fo
 """
 
 from enum import Enum, auto
+from http import HTTPStatus
 
 from .._lease.pace import MAX_PAUSE
-from .attempt import Attempt
+from .attempt import Attempt, Kind
 from .backoff import backoff
 from .table import Owner, Row
 
-#: The retries of a hop before its chain starts again at the first URL. They are free: the page keeps its own retries.
+#: The retries of a hop before its chain may start again at the first URL. They use none of the page's retries.
 HOP_RETRIES = 3
 
 
@@ -40,7 +41,11 @@ class Hops:
             self._retries = HOP_RETRIES  # The redirect itself is the refusal.
             return Restart.FIRST_URL
         if not attempt.is_block:
-            return Restart.HOP if row.pauses_exit else self._take_retry(self._limit)
+            # A server error is no ban, so nothing is gained by repeating the first URL. Only a 503 may be one.
+            is_server_error = attempt.kind is Kind.SERVER_ERROR and attempt.status != HTTPStatus.SERVICE_UNAVAILABLE
+            if row.pauses_exit or (is_server_error and self._retries >= self._limit):
+                return Restart.HOP
+            return self._take_retry(self._limit)
         # A session would only meet this block again, and a control request will show whether the redirect is at fault.
         may_be_page = row.owner is Owner.UNKNOWN and attempt.has_control_page and self._retries < HOP_RETRIES
         if attempt.has_session and may_be_page:
