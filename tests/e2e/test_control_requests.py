@@ -70,7 +70,9 @@ def check_visits(shop: Site, *further_headers: str) -> None:
 
     assert controls[0].path == "/"
     for control in controls:
-        assert (control.method, control.body) == ("GET", b"")
+        # OPTIONS asks for the page's path without its secret, which leaves nothing of this one.
+        assert control.method == "GET" or (control.method, control.path) == ("OPTIONS", "/")
+        assert control.body == b""
         is_random_path = control.path[1:].isalnum() and control.path != "/elsewhere"
         assert control.path == "/" or is_random_path
         assert control.headers["user-agent"] == AGENT

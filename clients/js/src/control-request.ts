@@ -9,7 +9,7 @@ const CLIENT_HEADER = /^(user-agent|accept|accept-language|accept-encoding|sec-c
 /** The options of `tls.connect` and of got's `https` that may identify the client. */
 const TLS_IDENTITY = /^(cert|certificate|key|pfx|passphrase|pskCallback|secureContext|session)$|Engine$|^privateKey/;
 /** A part of a path that cannot be a key or a token: a short word, or a number. */
-const PLAIN_SEGMENT = /^([a-z._-]{0,16}|v?[0-9]{1,9})$/;
+const PLAIN_SEGMENT = /^([a-z._-]{0,10}|v?[0-9]{1,6})$/;
 
 export type ControlRequest = Required<PageRequest>;
 

@@ -15,6 +15,8 @@ from crawl_leases._page.comparison import section_of
         ("https://shop.example.com/bot123456:AAHdqTcv/getUpdates", "/"),
         ("https://shop.example.com/cart;jsessionid=1", "/"),
         ("https://shop.example.com/hooks/onlylettersbutverylong", "/hooks/"),
+        ("https://shop.example.com/api/qwkzmrtplxvb/orders", "/api/"),
+        ("https://shop.example.com/api/48201937/orders", "/api/"),
     ],
 )
 def test_a_section_ends_before_anything_that_may_be_a_secret(url, section):

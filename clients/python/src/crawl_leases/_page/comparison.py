@@ -38,7 +38,7 @@ TESTED_EXITS = 5
 #: The longest wait for each of them, in seconds.
 WAIT_FOR_EXIT = 5.0
 #: A part of a path that cannot be a key or a token: a short word, or a number.
-_PLAIN_SEGMENT = re.compile(r"[a-z._-]{0,16}|v?[0-9]{1,9}")
+_PLAIN_SEGMENT = re.compile(r"[a-z._-]{0,10}|v?[0-9]{1,6}")
 
 
 class ExitAnswer(NamedTuple):
