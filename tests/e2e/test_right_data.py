@@ -63,6 +63,27 @@ def test_an_api_with_its_cursor_on_the_server_gives_every_record(shop: Site, lib
     assert cursor == batches
 
 
+@pytest.mark.group("more-crawls")
+@each_main_library
+def test_a_cursor_behind_a_redirect_gives_every_record(shop: Site, library: str) -> None:
+    """The redirect moves the cursor, and its target answers 502 more often than a hop has free retries."""
+    cursor, errors = 0, 4
+
+    def policy(visit: Visit) -> Response | None:
+        nonlocal cursor, errors
+        if visit.path == "/scroll":
+            cursor += 1
+            return 302, {"Location": f"/batch/{cursor}"}, ""
+        if visit.path == "/batch/2" and errors:
+            errors -= 1
+            return 502, {}, "Bad gateway"
+        return 200, {}, visit.path
+
+    shop.policy = policy
+    results = send(library, "six", one_by_one([f"{shop.https}/scroll"] * 3))
+    assert results == [(200, f"/batch/{number}") for number in (1, 2, 3)]
+
+
 @pytest.mark.group("more-crawls", main=["scrapy"])
 @each_library
 def test_a_crawl_that_has_logged_in_gets_all_its_orders_in_parallel(shop: Site, library: str) -> None:
@@ -78,6 +99,24 @@ def test_a_crawl_that_has_logged_in_gets_all_its_orders_in_parallel(shop: Site, 
     login = f"{shop.https}/login"
     results = send(library, "six", [[login], [Request(login, "user=me")], pages(shop.https, 30, "order")])
     assert [result.text for result in results] == [LOGIN_FORM, "Welcome", *pages("", 30, "order")]
+
+
+@pytest.mark.group("slow")
+@each_main_library
+def test_a_login_goes_to_only_one_other_exit_after_a_ban(shop: Site, library: str) -> None:
+    """The crawl first waits for minutes whether the ban ends, so all its pages are ready when it moves."""
+
+    def policy(visit: Visit) -> Response | None:
+        if visit.method == "POST":
+            return 200, set_cookie(visit), "Welcome"
+        return FORBIDDEN if len(shop.visits) > 4 and visit.address == shop.visits[0].address else None
+
+    shop.policy = policy
+    shop.delay = 0.2
+    orders = pages(shop.https, 20, "order")
+    results = send(library, "six", [[Request(f"{shop.https}/login", "user=me")], orders])
+    assert statuses(results) == [200] * (1 + len(orders))
+    assert len({visit.address for visit in shop.visits if "cookie" in visit.headers}) == 2
 
 
 @pytest.mark.group("more-crawls")

@@ -36,7 +36,7 @@ pub(crate) struct CrawlOptions {
 /// Why a crawl keeps a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keeping {
-    /// It has sent no POST, so its cookie is probably that of every visitor.
+    /// It has no login to lose here, because it has sent no POST or has had no success through this lease.
     Visitor,
     AfterPost,
 }
@@ -177,7 +177,7 @@ impl State {
         visit.key.is_shared() && route.is_some_and(|it| it.leases.contains(&visit.lease))
     }
 
-    /// Lets the crawl of a visit leave its exit. It then keeps that of its next success.
+    /// Lets the crawl of a visit leave its exit. It then keeps another one.
     pub(crate) fn leave_login(&mut self, visit: &Visit) {
         if let Some(crawl) = self.crawl_mut(visit) {
             crawl.login.leave(visit.lease);
@@ -187,7 +187,7 @@ impl State {
     /// Returns why the crawl of a visit keeps its lease, or `None` if it does not.
     pub(crate) fn keeping(&self, visit: &Visit) -> Option<Keeping> {
         let login = self.login_on(visit)?;
-        Some(if login.has_posted() {
+        Some(if login.is_at_stake() {
             Keeping::AfterPost
         } else {
             Keeping::Visitor

@@ -50,6 +50,8 @@ impl Hint {
 pub(super) struct Login {
     /// The lease that the crawl stays on, whenever it has a reason to stay.
     lease: Option<LeaseId>,
+    /// Whether the login has moved to that lease, and has had no success there yet.
+    is_untried: bool,
     post: Hint,
     cookie: Hint,
     sends_credentials: bool,
@@ -72,6 +74,11 @@ impl Login {
         self.post != Hint::Unseen
     }
 
+    /// Whether the site may know a login by the address of the kept lease.
+    pub(super) fn is_at_stake(&self) -> bool {
+        self.has_posted() && !self.is_untried
+    }
+
     pub(super) fn sends_credentials(&self) -> bool {
         self.sends_credentials
     }
@@ -87,6 +94,14 @@ impl Login {
         self.is_parallel = true;
     }
 
+    /// Gives a login that has lost its lease that of its next request, so that the site sees it from no other exits.
+    pub(super) fn note_start(&mut self, lease: LeaseId) {
+        if self.lease.is_none() && self.has_posted() && self.sends_credentials {
+            self.lease = Some(lease);
+            self.is_untried = true;
+        }
+    }
+
     /// Records a request that has succeeded through a lease.
     pub(super) fn succeed(&mut self, lease: LeaseId, signs: LoginSigns, now: Duration) {
         // Pages that were under way during a login end on other exits, and must not take it there.
@@ -98,6 +113,9 @@ impl Login {
         if replaces_lease || self.lease.is_none() {
             self.lease = Some(lease);
         }
+        if self.lease == Some(lease) {
+            self.is_untried = false;
+        }
         self.post = self.post.after(signs.began_at, signs.is_post, now);
         self.cookie = self.cookie.after(signs.began_at, signs.sets_cookie, now);
         if signs.has_credentials {
@@ -107,9 +125,10 @@ impl Login {
 
     pub(super) fn move_to(&mut self, lease: LeaseId) {
         self.lease = Some(lease);
+        self.is_untried = false;
     }
 
-    /// Lets the crawl leave this lease. It then keeps the exit of its next success.
+    /// Lets the crawl leave this lease. It then keeps another one.
     pub(super) fn leave(&mut self, lease: LeaseId) {
         self.lease.take_if(|own| *own == lease);
     }
@@ -182,7 +201,11 @@ mod tests {
         login.note_credentials();
         assert_eq!(login.kept_lease(), Some(FIRST));
         login.leave(FIRST);
-        succeed(&mut login, SECOND, 30, "credentials");
+        login.note_start(SECOND);
+        login.note_start(FIRST);
         assert_eq!(login.kept_lease(), Some(SECOND));
+        assert!(!login.is_at_stake());
+        succeed(&mut login, SECOND, 30, "credentials");
+        assert!(login.is_at_stake());
     }
 }

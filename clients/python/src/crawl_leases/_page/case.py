@@ -190,11 +190,9 @@ def attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> A
 
 def _tie_of(case: Case) -> Tie:
     """Returns what the crawl would lose with its exit."""
-    if case.wanted.session is not None:
-        may_have_logged_in = case.ticket.standing.has_worked
-    else:
-        may_have_logged_in = case.ticket.has_login and case.ticket.has_posted
-    return Tie.MAY_HAVE_LOGGED_IN if may_have_logged_in else Tie.LOOSE
+    ticket = case.ticket
+    may_have_logged_in = case.wanted.session is not None or (ticket.has_login and ticket.has_posted)
+    return Tie.MAY_HAVE_LOGGED_IN if may_have_logged_in and ticket.standing.has_worked else Tie.LOOSE
 
 
 def _may_be_answered(case: Case, outcome: Outcome) -> bool:

@@ -92,6 +92,11 @@ class Login:
 
     # --- Requests ------------------------------------------------------------------------------
 
+    def note_start(self, member: Member) -> None:
+        """A login that has lost its exit takes that of its next request, so that the site sees it from no others."""
+        if self.has_logged_in and self.member is None:
+            self._lease_and_exit = member, member.exit
+
     def succeed(self, member: Member, exit: Exit, sign: LoginSign, *, is_post: bool) -> None:
         """Records a successful request. Its exit becomes that of the login, unless another lease has the login."""
         kept = self.member  # This depends on the state, so it is read before that changes.
@@ -150,7 +155,7 @@ class Login:
     # --- Leaving the exit ----------------------------------------------------------------------
 
     def give_up(self) -> None:
-        """Forgets the exit with a warning. The crawl keeps the exit of its next good page instead."""
+        """Forgets the exit with a warning. The crawl keeps another one instead."""
         if self._lease_and_exit is not None and self.sign is not LoginSign.NONE:
             _, exit = self._lease_and_exit
             log.warning(

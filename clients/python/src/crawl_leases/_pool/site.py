@@ -304,6 +304,7 @@ class Site:
         now = monotonic()
         overlaps = member.requests > 0 and member.requests >= member.usual_overlap
         self.spread.note_request(self.supply.members, len(self.queue.waiters))
+        self.spread.login.note_start(member)
         host = member.paced_host(host)
         member.start_request(host, now)
         self._spares.observe(free)

@@ -51,7 +51,7 @@ class Kind(StrEnum):
 class Tie(StrEnum):
     """What a crawl that keeps its exit would lose with it."""
 
-    #: It is a session that has had no response here, or another crawl that has sent no POST.
+    #: It has had no page here, or it has no session and has sent no POST.
     LOOSE = "Loose"
     MAY_HAVE_LOGGED_IN = "MayHaveLoggedIn"
     #: It is a session that must never change its exit. Only the forwarder has that policy.
