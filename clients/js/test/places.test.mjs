@@ -76,7 +76,7 @@ async function crawlLikeCrawlee(load, isDone) {
 for (const library of ["fetch", "crawlee"]) {
   test(`the probe of a host gets a place although too many pages wait in ${library}`, async () => {
     const host = { isDown: true };
-    const turns = new Turns({ forwarder: "http://127.0.0.1:1" }, MAX_WAITING_PAGES);
+    const turns = new Turns({ forwarder: "http://127.0.0.1:1" }, undefined, MAX_WAITING_PAGES);
     turns.forwarder.turn = fakeTurn(host);
     const send = fakeSend(host);
     const request = { url: "https://shop.example/", method: "GET" };
