@@ -177,9 +177,11 @@ def check_refused_key(shop: Site, library: str, place: str) -> None:
         return [visit for visit in shop.visits if KEY in f"{visit.path} {visit.headers}"]
 
     def policy(visit: Visit) -> Response | None:
+        if visit.path in ("/", "/status"):
+            return None  # Scrapy's Referer may show the key of the page before.
         if visit in visits_with_key():
             return FORBIDDEN if len(visits_with_key()) > 2 else None
-        return None if visit.path in ("/", "/status") else NOT_FOUND
+        return NOT_FOUND
 
     shop.policy = policy
     requests = [with_key(shop, place, number) for number in range(4)]
