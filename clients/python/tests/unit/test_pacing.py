@@ -296,12 +296,13 @@ class Crawler:
         """Returns the future of a ticket for a page that has failed before."""
         return self.leases.acquire(self.wanted, tried, gives_up)
 
-    def take_all(self):
-        """Takes places until a request has to wait. Each exit counts as one that has worked."""
+    def take_all(self, places):
+        """Takes the places, and checks that no more are left. Each exit counts as one that has worked."""
         tickets = []
-        while ticket := self.ask(gives_up=lambda: True).result(TIMEOUT):
-            mark_as_working(ticket)
-            tickets.append(ticket)
+        for _ in range(places):
+            tickets.append(self.take())
+            mark_as_working(tickets[-1])
+        assert self.ask(gives_up=lambda: True).result(TIMEOUT) is None
         return tickets
 
     def keep_busy(self, requests):
@@ -334,8 +335,7 @@ def test_leases_are_shared_when_the_pool_has_no_more(max_leases, requests_per_le
     """The server has three proxies. By default, up to four requests share a lease."""
     server = Server()
     with crawler_of(server, max_leases, requests_per_lease) as crawler:
-        tickets = crawler.take_all()
-        assert len(tickets) == places
+        tickets = crawler.take_all(places)
         assert len({ticket.exit for ticket in tickets[:3]}) == 3
         if max_leases > 3:
             creates = len(server.creates)
@@ -477,7 +477,7 @@ def test_an_extra_request_of_a_lease_gets_its_turn_although_others_wait(turns):
 def test_one_refusal_gives_all_leases_of_the_site_a_pace():
     server = Server()
     with crawler_of(server, max_leases=3) as crawler:
-        tickets = crawler.take_all()
+        tickets = crawler.take_all(3)
         server.pace = pace(5)
         crawler.leases.reports.pause(tickets[0], Refusal(tickets[0].started, monotonic(), 429))
         wait_for("all paces", lambda: all(use_of(ticket).member.rate == 5 for ticket in tickets))
