@@ -39,7 +39,7 @@ class ApiError(LeaseError):
         causes: Mapping[str, str] | None = None,
         fields: Collection[str] = (),
         retry_after: float = 0.0,
-        name: str = "",
+        object_name: str = "",
     ) -> None:
         super().__init__(message)
         #: HTTP status code.
@@ -53,7 +53,7 @@ class ApiError(LeaseError):
         #: Seconds after which another attempt may succeed, or 0 if the server has not said so.
         self.retry_after = retry_after
         #: The name of the object that the refusal is about, or an empty string.
-        self.name = name
+        self.object_name = object_name
 
 
 class UnusableUrl(ApiError):

@@ -78,7 +78,7 @@ class Server(SingleRequests):
 
     async def get(self, name):
         if self.is_blocked:
-            raise ApiError(404, "NotFound", "gone", name=name)
+            raise ApiError(404, "NotFound", "gone", object_name=name)
         return self.leases[name]
 
     async def wait_while_pending(self, lease):

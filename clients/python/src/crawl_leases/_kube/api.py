@@ -350,7 +350,7 @@ def is_outage(error: BaseException) -> bool:
 
 def is_object_missing(error: object) -> bool:
     """Whether the lease or another object does not exist. A 404 that names none is about the whole API."""
-    return isinstance(error, ApiError) and error.status == 404 and bool(error.name)
+    return isinstance(error, ApiError) and error.status == 404 and bool(error.object_name)
 
 
 def exceeds_quota(error: BaseException | None) -> bool:
@@ -382,7 +382,7 @@ def refusal(response: Response) -> ApiError:
         retry_after = _parse_seconds(response.headers.get("Retry-After", details.get("retryAfterSeconds")), 0)
         name = str(details.get("name") or "")
         return ApiError(
-            response.status, reason, message, causes=causes, fields=fields, retry_after=retry_after, name=name
+            response.status, reason, message, causes=causes, fields=fields, retry_after=retry_after, object_name=name
         )
     return NoProxyAvailable(message, causes, _parse_seconds(details.get("retryAfterSeconds"), DEFAULT_RETRY_AFTER))
 
