@@ -132,11 +132,11 @@ def test_a_spider_whose_browser_has_only_the_cookie_of_a_visitor_uses_several_ex
 
 
 def assert_controls_are_anonymous(site, paths_of_program, user_agent):
-    assert [visit.path for visit in site.visits if visit.path in paths_of_program] == paths_of_program
-    controls = [visit for visit in page_visits(site) if visit.path not in paths_of_program]
+    controls = [it for it in page_visits(site) if it.path not in paths_of_program or it.method == "OPTIONS"]
+    assert [visit.path for visit in page_visits(site) if visit not in controls] == paths_of_program
     assert controls[0].path == "/"
     for control in controls:
-        assert re.fullmatch("GET /([0-9a-f]{32})?", f"{control.method} {control.path}"), "it may ask for a missing page"
+        assert re.fullmatch("GET /([0-9a-f]{32})?|OPTIONS /forbidden", f"{control.method} {control.path}")
         assert not PRIVATE_HEADERS & control.headers.keys()
         assert user_agent in control.headers["user-agent"]
 

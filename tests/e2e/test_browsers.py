@@ -208,7 +208,7 @@ def test_a_browser_tells_a_forbidden_page_from_a_refused_exit(browser, shop):
     assert requests_for(shop, "/")
     with pytest.raises(PageRefused):
         page.goto("/captcha")
-    assert len(shop.addresses()) == 1
+    assert len({visit.address for visit in shop.visits if visit.method != "OPTIONS"}) == 1
     assert cooldowns(shop) == set()
 
 
