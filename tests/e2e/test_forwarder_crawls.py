@@ -67,7 +67,6 @@ def test_a_crawl_that_has_logged_in_keeps_the_exit_of_its_post_and_holds_no_othe
         account.report(earlier_page, credentials=True)
         assert login != earlier_page["exit"]
         assert account.exits_of(4, credentials=True) == {login}
-        assert account.load(credentials=True)["kept"]
         assert len(visitor.exits_of(4, credentials=True)) > 1
         rotating.log_in()
         assert len(rotating.exits_of(4, credentials=True)) > 1

@@ -27,7 +27,7 @@ RULE = SimpleNamespace(**{name: value for module in MODULES for name, value in v
 FACTS = (
     *("isGateway", "hasSession", "hasLogin", "isPausing", "hasRate", "hasControlPage", "hasFallback", "mayRepeat"),
     *("isBlock", "isChallenge", "redirectedExit", "isRedirectedToo", "wasRedirected", "isPost"),
-    *("canOmitLogin", "mayBeAnswered", "isBadCertificate", "isImpatient", "exitServesOthers"),
+    *("canSendControl", "mayBeAnswered", "isBadCertificate", "isImpatient", "exitServesOthers"),
     *("retryAfter", "deadHosts", "jitter"),
 )
 #: The keys for which the first step of a page counts in all its later steps too.

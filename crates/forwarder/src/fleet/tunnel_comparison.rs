@@ -33,7 +33,7 @@ pub(super) fn watch_tunnels(
     exit: &Arc<Exit>,
     failed_from: Option<Duration>,
 ) {
-    if exit.spec.session.is_none() || exit.turns.lock().can_omit_login {
+    if exit.spec.session.is_none() || exit.turns.lock().can_send_control {
         return;
     }
     let mut record = exit.tunnels.lock();

@@ -40,7 +40,7 @@ pub(super) struct TurnRecord {
     /// Wakes the connections of turns that are not open yet, when the last open turn has ended without a response.
     pub(super) given_up: Arc<Notify>,
     /// Whether the client can send the anonymous requests that compare exits, according to its last report of a failure.
-    pub(super) can_omit_login: bool,
+    pub(super) can_send_control: bool,
     /// The failed connections that no report has claimed yet, the latest first.
     failures: VecDeque<SeenFailure>,
     /// The streak of failures at each registrable domain.

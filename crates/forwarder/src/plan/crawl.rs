@@ -37,7 +37,7 @@ pub(crate) struct CrawlOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keeping {
     /// It has no login to lose here, because it has sent no POST or has had no success through this lease.
-    Visitor,
+    NothingAtStake,
     AfterPost,
 }
 
@@ -75,6 +75,12 @@ impl Crawl {
 }
 
 impl Route {
+    /// Whether a crawl can keep this lease. A session has its exit anyway, and a lease that is only
+    /// borrowed belongs to the crawls of another site.
+    pub(super) fn may_keep(&self, id: LeaseId) -> bool {
+        self.key.is_shared() && self.leases.contains(&id)
+    }
+
     /// Returns the names of the crawls that keep a lease.
     pub(super) fn keepers_of(&self, id: LeaseId) -> impl Iterator<Item = &Arc<str>> {
         self.crawls
@@ -153,7 +159,8 @@ impl State {
 
     /// Records what a successful request shows about a login.
     pub(crate) fn record_login(&mut self, visit: &Visit, signs: LoginSigns, now: Duration) {
-        if self.may_keep(visit)
+        let route = self.routes.get(&visit.route);
+        if route.is_some_and(|it| it.may_keep(visit.lease))
             && let Some(crawl) = self.crawl_mut(visit)
         {
             crawl.login.succeed(visit.lease, signs, now);
@@ -162,19 +169,12 @@ impl State {
 
     /// Takes the login of the crawl with this name to the lease of a visit.
     pub(crate) fn move_login(&mut self, name: &str, visit: &Visit) {
-        if self.may_keep(visit)
-            && let Some(route) = self.routes.get_mut(&visit.route)
+        if let Some(route) = self.routes.get_mut(&visit.route)
+            && route.may_keep(visit.lease)
             && let Some(crawl) = route.crawls.get_mut(name)
         {
             crawl.login.move_to(visit.lease);
         }
-    }
-
-    /// Whether a crawl can keep the lease of a visit. A session has its exit anyway, and a lease
-    /// that is only borrowed belongs to the crawls of another site.
-    fn may_keep(&self, visit: &Visit) -> bool {
-        let route = self.routes.get(&visit.route);
-        visit.key.is_shared() && route.is_some_and(|it| it.leases.contains(&visit.lease))
     }
 
     /// Lets the crawl of a visit leave its exit. It then keeps another one.
@@ -190,7 +190,7 @@ impl State {
         Some(if login.is_at_stake() {
             Keeping::AfterPost
         } else {
-            Keeping::Visitor
+            Keeping::NothingAtStake
         })
     }
 

@@ -230,8 +230,7 @@ impl State {
             }
         }
         if let Some(options) = connection.crawl {
-            let may_keep =
-                !options.rotates && !route.has_session() && route.leases.contains(&lease_id);
+            let may_keep = !options.rotates && route.may_keep(lease_id);
             let crawl = route.crawls.entry(Arc::clone(&options.name)).or_default();
             crawl.take_place(lease_id);
             if may_keep {

@@ -130,7 +130,7 @@ pub(super) struct Lease {
     pub(super) replaces: Option<LeaseId>,
     /// Whether a client of `/turn` has loaded a page through it.
     pub(super) has_worked: bool,
-    /// Whether the last request that such a client has reported has failed.
+    /// Whether the last turn that was reported for it has failed.
     pub(super) has_last_turn_failed: bool,
     /// How long its pages have taken.
     pub(super) times: StayTimes,

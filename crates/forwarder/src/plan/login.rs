@@ -51,6 +51,7 @@ pub(super) struct Login {
     /// The lease that the crawl stays on, whenever it has a reason to stay.
     lease: Option<LeaseId>,
     /// Whether the login has moved to that lease, and has had no success there yet.
+    /// `Lease::has_worked` cannot say this, because it ignores redirects and counts other crawls.
     is_untried: bool,
     post: Hint,
     cookie: Hint,

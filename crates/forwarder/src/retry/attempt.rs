@@ -134,8 +134,8 @@ pub(crate) struct Attempt {
     pub(crate) has_login: bool,
     pub(crate) tie: Tie,
     pub(crate) other_leases: OtherLeases,
-    /// Whether the client can send a request without its login.
-    pub(crate) can_omit_login: bool,
+    /// Whether the client can send control requests.
+    pub(crate) can_send_control: bool,
     /// Whether a comparison has found a better exit.
     pub(crate) has_better_exit: bool,
     /// The streak of failures of its exit, including this attempt.

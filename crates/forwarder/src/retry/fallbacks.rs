@@ -7,7 +7,7 @@
 //! After a failure, the rule asks `admit_early` if the page has a retry left, and `admit_last` if it has none. Both may use
 //! up a probe, so a page that is admitted is expected to fall back. Its result then comes to `end_page`.
 
-use super::attempt::{Attempt, DEFAULT_RETRIES, MAX_PAUSE, SUSPECT_STREAK};
+use super::attempt::{Attempt, DEFAULT_RETRIES, MAX_PAUSE, SUSPECT_STREAK, Tie};
 use super::backoff::{MAX_BACKOFF, backoff};
 use super::breaker::{Breaker, LastResponse, Success};
 use super::table::Owner;
@@ -73,9 +73,9 @@ impl Fallbacks {
         is_second_time: bool,
     ) -> bool {
         let now = attempt.ended;
-        // Unless the host fails as a whole, a session stays in its pool, and only block pages are rationed.
+        // Unless the host fails as a whole, a login stays in its pool, and only block pages are rationed.
         if owner != Owner::Host {
-            if attempt.has_session {
+            if attempt.has_session || attempt.tie == Tie::MayHaveLoggedIn {
                 return false;
             }
             return !attempt.is_block || self.for_blocks.take(now);

@@ -91,7 +91,13 @@ fn is_stuck(host: &Host, attempt: &Attempt) -> bool {
     let is_due = attempt
         .streak
         .is_due(attempt.ended, patience(host, attempt));
-    !must_stay && attempt.needs_same_exit() && is_due
+    !must_stay && attempt.needs_same_exit() && (is_due || is_first_lost_form(attempt))
+}
+
+/// Whether a block page has cost a visitor a request, such as a login. A streak would cost more of them.
+fn is_first_lost_form(attempt: &Attempt) -> bool {
+    let is_lost = attempt.is_block && !attempt.may_repeat;
+    is_lost && is_refused_before_login(attempt) && attempt.streak.failures == 1
 }
 
 /// Returns the seconds for which a lease stays on a failing exit, in case the failures pass by themselves. Unless the site
@@ -127,6 +133,6 @@ fn may_skip_comparison(host: &Host, attempt: &Attempt) -> bool {
         // It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.
         return !(attempt.is_error_page() || host.has_tripped_breaker());
     }
-    let has_no_test = attempt.is_refusal() && !attempt.can_omit_login;
+    let has_no_test = attempt.is_refusal() && !attempt.can_send_control;
     has_no_test && (attempt.tie == Tie::Loose || attempt.is_gateway)
 }

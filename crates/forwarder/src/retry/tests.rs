@@ -61,7 +61,7 @@ fn request(step: &Value, exit: &str, kind_name: &Value, started: f64, ended: f64
             [OtherLeases::AllTried, OtherLeases::None],
             &step["otherLeases"],
         ),
-        can_omit_login: step["canOmitLogin"] != false,
+        can_send_control: step["canSendControl"] != false,
         is_robots_txt: step["page"] == "robots.txt",
         is_bad_certificate: step["isBadCertificate"] == true,
         is_impatient: step["isImpatient"] == true,

@@ -7,7 +7,7 @@ may first test the exit. A hop is a page to which a redirect has led.
 A generator covers only one attempt. In Scrapy, a retry passes through the scheduler and may never come back, and a
 refused redirect can reopen a page that has ended. So what lasts between attempts is a value, `Progress`.
 
-The judge applies the rule for failures in `_rule`, which says who is at fault. A comparison sends the same request
+The judge applies the rule for failures in `_rule`, which says who is at fault. A comparison sends control requests
 through other exits, to see whether the crawl should move. `Wanted` describes the kind of lease that a page needs.
 
 `Page` has the order of the steps, and what lasts between attempts. The work within a step is in examination.py (before
@@ -272,7 +272,7 @@ class Page:
         return case._replace(outcome=outcome, ended=monotonic(), retries_challenge=retries_challenge)
 
     def _compare_exits(self, case: Case) -> Steps[Case]:
-        """Sends the request through other exits, if the rule for failures asks for a comparison."""
+        """Sends control requests through other exits, if the rule for failures asks for a comparison."""
         with self.crawl.lock:
             is_due = not self.is_in_fallback and needs_comparison(case.memory.host, attempt_of(case, case.outcome))
         if not is_due:

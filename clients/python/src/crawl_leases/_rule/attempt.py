@@ -119,7 +119,7 @@ class Attempt:
     tie: Tie = Tie.LOOSE
     other_leases: OtherLeases = OtherLeases.AVAILABLE
     #: Whether the client can send control requests. Only the forwarder has clients that cannot.
-    can_omit_login: bool = True
+    can_send_control: bool = True
     #: Whether a comparison has found a better exit.
     has_better_exit: bool = False
     #: The consecutive failures of its exit, including this attempt.

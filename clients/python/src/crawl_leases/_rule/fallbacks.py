@@ -9,7 +9,7 @@ import math
 from dataclasses import dataclass
 
 from .._lease.pace import MAX_PAUSE
-from .attempt import DEFAULT_RETRIES, SUSPECT_STREAK, Attempt
+from .attempt import DEFAULT_RETRIES, SUSPECT_STREAK, Attempt, Tie
 from .backoff import MAX_BACKOFF, backoff
 from .breaker import Breaker, LastResponse, Success
 from .table import Owner
@@ -59,7 +59,7 @@ class Fallbacks:
         """Whether a page falls back before it is given up. `owner` is who is at fault for its last failure."""
         now = attempt.ended
         if owner is not Owner.HOST:
-            if attempt.has_session:
+            if attempt.has_session or attempt.tie is Tie.MAY_HAVE_LOGGED_IN:
                 return False
             return not attempt.is_block or self._for_blocks.take(now)
         if self.rescue_pages(now):

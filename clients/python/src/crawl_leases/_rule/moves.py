@@ -76,7 +76,14 @@ def _is_stuck(host: Host, attempt: Attempt) -> bool:
     if attempt.is_error_page and attempt.streak.failures < ERROR_PAGE_STREAK:
         return False
     must_stay = attempt.tie is Tie.REQUIRED or attempt.returns_challenge
-    return not must_stay and attempt.needs_same_exit and attempt.streak.is_due(attempt.ended, _patience(host, attempt))
+    is_due = attempt.streak.is_due(attempt.ended, _patience(host, attempt)) or _is_first_lost_form(attempt)
+    return not must_stay and attempt.needs_same_exit and is_due
+
+
+def _is_first_lost_form(attempt: Attempt) -> bool:
+    """Whether a block page has cost a visitor a request, such as a login. A streak would cost more of them."""
+    is_lost = attempt.is_block and not attempt.may_repeat
+    return is_lost and _is_visitor_refused(attempt) and attempt.streak.failures == 1
 
 
 def _patience(host: Host, attempt: Attempt) -> float:
@@ -105,5 +112,5 @@ def _may_skip_comparison(host: Host, attempt: Attempt) -> bool:
     if not attempt.keeps_exit:
         # It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.
         return not (attempt.is_error_page or host.has_tripped_breaker)
-    has_no_test = attempt.is_refusal and not attempt.can_omit_login
+    has_no_test = attempt.is_refusal and not attempt.can_send_control
     return has_no_test and (attempt.tie is Tie.LOOSE or attempt.is_gateway)

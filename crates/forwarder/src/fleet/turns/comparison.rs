@@ -51,7 +51,7 @@ impl Attempts {
         // Another page may have begun a comparison since this attempt has ended.
         last.attempt.streak = last.exit.turns.lock().streak(&self.to.domain);
         let failure = &last.attempt;
-        if !(failure.can_omit_login && needs_comparison(&self.host.lock().rule, failure)) {
+        if !(failure.can_send_control && needs_comparison(&self.host.lock().rule, failure)) {
             return Some(false);
         }
         last.exit

@@ -1,4 +1,4 @@
-//! Has the client test the exit of a failed attempt with a control request.
+//! Asks the client for a control request, which tests the exit of a failed attempt.
 //!
 //! The rule for failures says which page that asks for, and what its answer proves. The Python
 //! client does the same in `_page/control.py`. A method returns `None` if the client has gone.

@@ -57,11 +57,10 @@ impl Attempts {
             "fallback": self.is_of_fallback(usage).then_some(true),
             "proxy": exit.proxy.name,
             "gateway": is_gateway.then_some(true),
-            "kept": self.keeping(usage).map(|_| true),
             "limit": limit,
             "bottleneck": self.describe_bottleneck(usage),
             "hop": matches!(purpose, TurnPurpose::Follow).then_some(true),
-            // Clients of 0.8.0 send `anonymousControl` only after they have seen it here.
+            // Only clients of 0.8.0 read these three. They would test an exit with their login.
             "anonymousControl": (!is_control).then_some(true),
             "anonymous": is_control.then_some(true),
             "frontPage": is_control.then_some(true),

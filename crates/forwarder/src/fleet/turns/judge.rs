@@ -90,7 +90,7 @@ impl Attempts {
         // depends on that kind and on the tie.
         self.test_proxy_if_suspected(usage, last).await;
         last.attempt.tie = self.tie(usage);
-        last.exit.turns.lock().can_omit_login = last.attempt.can_omit_login;
+        last.exit.turns.lock().can_send_control = last.attempt.can_send_control;
         last.attempt.has_better_exit = self.finds_better_exit(usage, last).await?;
         Some(())
     }

@@ -39,7 +39,7 @@ impl Attempts {
     /// POST gives its exit up for a challenge, so that the page is retried through other ones.
     pub(super) fn find_keeping(&self, usage: &Usage, response: Response) -> Option<Keeping> {
         let keeping = self.keeping(usage)?;
-        if keeping == Keeping::Visitor && response.is_challenge {
+        if keeping == Keeping::NothingAtStake && response.is_challenge {
             self.fleet.table.lock().state.leave_login(&usage.visit);
             return None;
         }
@@ -56,7 +56,7 @@ impl Attempts {
     /// or that of another one which keeps the lease.
     pub(super) fn moves_only_on_evidence(&self, request: &Reported) -> bool {
         if self.selection.session.is_some() || request.keeping.is_some() {
-            return request.attempt.can_omit_login;
+            return request.attempt.can_send_control;
         }
         self.fleet.table.lock().state.is_kept(request.lease)
     }

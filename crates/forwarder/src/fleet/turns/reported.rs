@@ -284,7 +284,7 @@ impl Attempts {
             is_gateway,
             has_session: self.selection.session.is_some(),
             has_login: response.is_challenge && self.fleet.config.keeps_one_exit(),
-            can_omit_login: response.can_send_control,
+            can_send_control: response.can_send_control,
             has_rate,
             host_has_worked: is_known_host && !may_be_closed,
             has_control_page: response.can_send_control && has_served_get,
