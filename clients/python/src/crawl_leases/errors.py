@@ -80,7 +80,7 @@ class PageRefused(LeaseError):
 
     def __init__(self, url: str, status: int, block: str | None = None) -> None:
         named = f" ({block})" if block else ""
-        super().__init__(f"{url} was refused with status {status}{named}, and no retry is left")
+        super().__init__(f"{url} was refused with status {status}{named}, and cannot be retried any further")
         self.url = url
         self.status = status
         #: The name of the block, such as `aws-waf`. It is None if the user's rule or status codes have decided.
