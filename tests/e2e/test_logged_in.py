@@ -220,6 +220,17 @@ def test_it_may_log_in_after_it_has_waited_for_a_rate(shop, library):
 
 
 @pytest.mark.group("more-crawls")
+@pytest.mark.parametrize("banned", [0, 1])
+@each_engine
+def test_it_shows_its_token_to_one_working_exit_if_it_begins_with_parallel_posts(shop, library, banned):
+    shop.delay = 0.5
+    shop.ban_first(banned)
+    queries = [Request(url, "query", {"Authorization": "Bearer 7"}) for url in pages(shop.https, 8)]
+    assert [result.status for result in send(library, "six", [queries])] == [200] * 8
+    assert len({visit.address for visit in shop.visits if "authorization" in visit.headers}) == 1 + banned
+
+
+@pytest.mark.group("more-crawls")
 def test_it_may_log_in_after_parallel_requests_and_keeps_its_exit_for_later_ones(shop, caplog):
     """Parallel requests use several exits before the login. After it they share one, and the log names `rotate`."""
 

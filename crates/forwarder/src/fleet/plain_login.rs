@@ -34,6 +34,7 @@ impl PlainLogin {
             name: Arc::default(),
             rotates: !(is_post || has_credentials),
             has_credentials,
+            is_post,
             // These clients have timeouts of their own, so none of them waits for another one.
             requests_per_proxy: Some(usize::MAX),
         };

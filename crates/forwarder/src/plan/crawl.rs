@@ -29,6 +29,7 @@ pub(crate) struct CrawlOptions {
     pub(crate) rotates: bool,
     /// Whether the request has a cookie or `Authorization`, as far as the client knows that yet.
     pub(crate) has_credentials: bool,
+    pub(crate) is_post: bool,
     /// The number of places on each lease, if the user has chosen it.
     pub(crate) requests_per_proxy: Option<usize>,
 }
@@ -137,6 +138,9 @@ impl State {
         crawl.used_at = now;
         if options.has_credentials {
             crawl.login.note_credentials();
+            if options.is_post {
+                crawl.login.note_post(now);
+            }
         }
         if has_waiting_request || !crawl.taken_places.is_empty() {
             crawl.login.note_overlap();

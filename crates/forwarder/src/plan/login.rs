@@ -91,6 +91,12 @@ impl Login {
         }
     }
 
+    /// Binds the crawl before the answer to a POST with credentials, or requests that run beside
+    /// it would use other exits.
+    pub(super) fn note_post(&mut self, now: Duration) {
+        self.post = Hint::Open(now);
+    }
+
     pub(super) fn note_overlap(&mut self) {
         self.is_parallel = true;
     }

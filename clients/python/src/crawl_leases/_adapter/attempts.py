@@ -81,7 +81,7 @@ class Attempts(Sending[Request, Response, Transport], ABC):
         can_retry = call.can_resend and call.method in IDEMPOTENT
         headers = self._library.request_headers(call.request)
         sends_login = self._refusal_cookies.sends_login(page.address.hostname, headers)
-        cursor = Cursor(page.attempt(can_retry=can_retry, sends_login=sends_login))
+        cursor = Cursor(page.attempt(can_retry=can_retry, sends_login=sends_login, is_post=call.method == "POST"))
         ticket = await self._acquire(page, cursor.expect(Acquire))
         if ticket is None:
             return None

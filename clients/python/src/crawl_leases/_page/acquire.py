@@ -38,6 +38,8 @@ class Acquire:
     _redirected: Ticket | None
     #: Whether its request can be sent again. One that cannot must not test a bad exit.
     _can_retry: bool
+    #: Whether it is a POST with a cookie or an Authorization header.
+    _posts_login: bool
     #: Whether the last `take_turn` has made it wait.
     _is_delayed: bool = False
 
@@ -85,7 +87,9 @@ class Acquire:
         return delay
 
     def ask_pool(self, gives_up: Callable[[], bool]) -> "Future[Ticket | None]":
-        return self._crawl.pool.acquire(self.wanted, self._tried(), gives_up, self._host, can_retry=self._can_retry)
+        return self._crawl.pool.acquire(
+            self.wanted, self._tried(), gives_up, self._host, can_retry=self._can_retry, posts_login=self._posts_login
+        )
 
     def _tried(self) -> Tried | None:
         """Returns the exits that this attempt should avoid or prefer, or None if any will do."""

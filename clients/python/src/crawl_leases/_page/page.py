@@ -60,7 +60,7 @@ class Page:
         #: The ticket that got that redirect, or one that the library has followed within the page's last request.
         self._redirected: Ticket | None = None
 
-    def attempt(self, *, can_retry: bool = True, sends_login: bool = False) -> Steps[Done]:
+    def attempt(self, *, can_retry: bool = True, sends_login: bool = False, is_post: bool = False) -> Steps[Done]:
         """The steps of its next attempt. A driver that has got the ticket, and cannot go on, calls `abandon`."""
         if sends_login:
             self.crawl.pool.note_login(self.wanted)
@@ -73,6 +73,7 @@ class Page:
             self._fallback,
             self._redirected,
             can_retry,
+            sends_login and is_post,
         )
         examined: Examined | None = None
 

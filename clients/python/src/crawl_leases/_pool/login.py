@@ -49,7 +49,7 @@ class LoginSign(Enum):
 class Login:
     """What the requests to one site have shown about a login. A `Member` is one of the site's leases.
 
-    `sign` is the state, and only a successful request changes it:
+    `sign` is the state, and only a successful request or a POST with a login changes it:
 
     - NONE: the crawl keeps no exit, except for ANSWER_SECONDS after the program has got a challenge.
     - POSSIBLE: it keeps its exit until the next success. That leads to SENT if it has sent a login, and else to NONE.
@@ -118,6 +118,11 @@ class Login:
             self.has_logged_in = True
             self.sign = LoginSign.SENT
             self._lease_and_exit = self._last_post
+
+    def note_post_with_login(self) -> None:
+        """Such a request binds the crawl before its answer, or those that run beside it would use other exits."""
+        self.has_logged_in = True
+        self.sign = LoginSign.SENT
 
     def _change_state(self, sign_of_request: LoginSign) -> None:
         """Moves to the state that follows a successful request with this sign."""

@@ -119,15 +119,16 @@ class Pool:
         host: str | None = None,
         *,
         can_retry: bool = True,
+        posts_login: bool = False,
     ) -> "Future[Ticket | None]":
         """Waits for a lease that has room and whose turn has come, or until `gives_up`.
 
         Either `finish` or `cancel` must follow. `host` is for a lease that serves several hosts.
         """
-        waiter = Waiter(tried, gives_up, host, can_retry)
+        waiter = Waiter(tried, gives_up, host, can_retry, posts_login)
         with self._lock:
             use = None
-            may_skip_queue = tried is None and not self._has_waiters
+            may_skip_queue = tried is None and not (self._has_waiters or posts_login)
             if may_skip_queue and (site := self._sites.get(wanted)):
                 use = site.serve_at_once(host)
         if use is None:
@@ -220,6 +221,8 @@ class Pool:
         if (site := self._sites.get(wanted)) is None:
             site = self._sites[wanted] = self._new_site(wanted)
         self._has_waiters = True
+        if waiter.posts_login:
+            site.spread.login.note_post_with_login()
         site.queue.add(waiter)
         if self._ticker is None or self._ticker.done():
             self._ticker = _background.keep_running(self._tick())

@@ -25,6 +25,8 @@ class Waiter:
     host: str | None = None
     #: Whether it can be sent again. A request that cannot, such as a POST, must not test a bad exit.
     can_retry: bool = True
+    #: Whether it is a POST with a cookie or an Authorization header, with which the crawl counts as logged in.
+    posts_login: bool = False
     #: It gets a ticket, or None if the request gives up. Any thread may cancel it.
     future: "Future[Any]" = field(default_factory=Future)
 

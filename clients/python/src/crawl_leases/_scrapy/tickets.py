@@ -60,7 +60,9 @@ class Tickets:
         can_retry = request.method in IDEMPOTENT and not request.meta.get("dont_retry")
         while True:
             wanted = page.wanted
-            cursor = Cursor(page.attempt(can_retry=can_retry, sends_login=sends_login))
+            cursor = Cursor(
+                page.attempt(can_retry=can_retry, sends_login=sends_login, is_post=request.method == "POST")
+            )
             try:
                 ticket = await self._take(request, page, cursor.expect(Acquire))
             except LeaseError as error:

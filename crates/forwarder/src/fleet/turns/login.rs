@@ -11,6 +11,7 @@ impl Attempts {
     /// Returns what the plan needs to know about the crawl, to choose the exit of the next request.
     pub(super) fn crawl_of_next_request(&self) -> Option<CrawlOptions> {
         let mut crawl = self.crawl.clone()?;
+        crawl.is_post = self.is_post;
         // The client has spoken only of the page's first URL.
         if self.to.domain != self.first.domain {
             crawl.has_credentials = false;
