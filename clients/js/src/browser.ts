@@ -83,6 +83,9 @@ class Tab {
     this.#place = hooks.place;
     this.#plainGoto = page.goto.bind(page);
     this.#documents = new Documents(events);
+    events.on("request", (request) => {
+      if (request.method() === "POST" && request.isNavigationRequest()) turns.loginMoves.hasBrowserLogin = true;
+    });
     // Only Chromium offers what the cache needs.
     this.#cacheReady = hooks.cache.attach(page, () => this.#exit).catch(() => undefined);
     events.once("close", () => this.#closed.abort(new Error("the page was closed")));
@@ -235,6 +238,7 @@ export class BrowserSession {
     check(!given.rotate, "leave out rotate, because a browser context keeps its exit. Open several contexts instead");
     const { session = `browser-${randomUUID()}`, ...options } = given;
     this.#turns = new Turns({ session, ...options });
+    this.#turns.loginMoves.hasBrowserLogin = Boolean(given.session);
     this.#retriesChallenges = !given.session && this.#turns.raisesRefused;
     const { origin, user, password } = this.#turns.forwarder;
     this.proxy = { server: origin, username: user, password };

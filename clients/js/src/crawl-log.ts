@@ -9,7 +9,7 @@ import { check } from "./options.js";
 import { describeLimit, isOfPool, type OwnLimit } from "./own-limits.js";
 import { Recent } from "./recent.js";
 import { SiteLog, stateOf } from "./site-log.js";
-import { isProblem, NO_PAGES, STATES, type State } from "./site-verdicts.js";
+import { isProblem, NO_PAGES, STATES, type State, VERDICTS } from "./site-verdicts.js";
 
 /** The time between two regular lines about a site. */
 const LINE_MS = 60_000;
@@ -119,6 +119,12 @@ export class CrawlLog {
     const { site, minute } = this.#activate(host, started);
     minute.isSuspect = true;
     site.total.isSuspect = true;
+  }
+
+  /** Warns that the host sees a login from another address. All its later lines say so too. */
+  tellOfMovedLogin(host: string): void {
+    this.#activate(host, seconds()).site.hasLoginMoved = true;
+    this.#write(`${host}: ${VERDICTS.loginMoved}`, true);
   }
 
   /** Records that requests get no proxy for this reason. Without a reason, they have not ended for a long time. */

@@ -59,6 +59,7 @@ export function leaseBrowsers(
   check(!(sharesContext && options.rotate), "the pages of a browser share one exit. To rotate, set useIncognitoPages");
   if (sharesContext) forwarder.keepExit();
   const turns = new Turns<Navigation>(options, forwarder, MAX_WAITING_TABS);
+  turns.loginMoves.hasBrowserLogin = forwarder.hasNamedSession;
   const cache = new BrowserCache();
   const relaysOfBrowsers = new WeakMap<LaunchContext, Relay>();
   const relaysOfNewPages = new Map<string, Relay>();

@@ -7,7 +7,18 @@ import { ExitsSeen, MAX_EXITS } from "./exit-counts.js";
 import { Counts, DEPTH, type Failure, RESPONSE, rounded } from "./log-counts.js";
 import { describeLimit, limitsExits, type OwnLimit } from "./own-limits.js";
 import { Recent } from "./recent.js";
-import { AT_LIMIT, FEW_EXPIRED, NO_PAGES, RATE_OF_OTHERS, type State, VERDICTS, verdictOf } from "./site-verdicts.js";
+import {
+  ALL_BANNED,
+  AT_LIMIT,
+  FEW_EXPIRED,
+  FEW_LOST,
+  isProblem,
+  NO_PAGES,
+  RATE_OF_OTHERS,
+  type State,
+  VERDICTS,
+  verdictOf,
+} from "./site-verdicts.js";
 
 /** The time without a good request after which a site is failing. */
 const FAILING_SECONDS = 10;
@@ -50,6 +61,7 @@ export class SiteLog {
   /** Why its requests get no proxy, and when that was last so. */
   waitsFor?: string;
   #waitedAt = 0;
+  hasLoginMoved = false;
   /** The problems that the log has named in this minute. */
   announced = new Set<string>();
   /** The streak of each depth, with the depth as its index. A success ends them all. */
@@ -182,7 +194,8 @@ export class SiteLog {
     const outage = this.outage(isSummary);
     const bans = this.#bans();
     const statusProblem = counts.judgeStatuses(this.total);
-    const state = outage ? stateOf(outage.last) : this.#state(counts, bans.length, statusProblem?.state);
+    const found = outage ? stateOf(outage.last) : this.#state(counts, bans.length, statusProblem?.state);
+    const state = this.hasLoginMoved && !isProblem(found) ? "loginMoved" : found;
 
     const figures = counts.figures(until, isSummary, !outage);
     const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
@@ -192,9 +205,17 @@ export class SiteLog {
 
     const usualVerdict =
       state === statusProblem?.state ? statusProblem.verdict : this.#verdict(state, counts, outage, bans);
-    const verdict = refineVerdict(usualVerdict, state, counts, counts.ownLimits.worst(until - counts.since));
+    const own = counts.ownLimits.worst(until - counts.since);
+    const verdict = refineVerdict(usualVerdict, state, counts, own, this.#losses(counts, bans));
+    const moved = this.hasLoginMoved && VERDICTS.loginMoved;
     // The state `noProxy` has an empty verdict.
-    return { state, line: [start, verdict, ...this.#remarks(state, counts)].filter(Boolean).join(" ") };
+    return { state, line: [start, moved, verdict, ...this.#remarks(state, counts)].filter(Boolean).join(" ") };
+  }
+
+  /** Returns the verdict for failures that are too few to change the state, but have cost pages or may do so. */
+  #losses({ lastLost }: Counts, bans: Failure[]): string {
+    const failure = lastLost ?? (bans.length === this.#exits.size ? bans.at(-1) : undefined);
+    return failure ? (lastLost ? FEW_LOST : ALL_BANNED).replace("{answer}", () => failure.answer) : "";
   }
 
   /** Returns the last refusal of each exit that counts as banned. */
@@ -258,13 +279,15 @@ function mayBePagesFault({ kind, isRetry, lacksControl }: Failure): boolean {
 }
 
 /** Returns a more specific verdict if there is one, such as one that names `own`, our setting that slows the crawl. */
-function refineVerdict(verdict: string, state: State, counts: Counts, own: OwnLimit | undefined): string {
+function refineVerdict(verdict: string, state: State, counts: Counts, own: OwnLimit | undefined, losses: string) {
   const lacksExits = state === "atLimit" && own && limitsExits(own);
   const isHealthy = state === "healthy" || lacksExits;
+  const speed = own ? `The speed is limited by ${describeLimit(own)}.` : "";
+  if (state === "loginMoved" || (isHealthy && losses)) return `${losses} ${speed}`.trim();
   if (isHealthy && !counts.pages) return NO_PAGES;
   if (isHealthy && own) return `The crawl is healthy. Its speed is limited by ${describeLimit(own)}.`;
   if (state === "healthy" && counts.expired) return FEW_EXPIRED;
-  if (state === "manyExpired" && own) return `${verdict} The speed is limited by ${describeLimit(own)}.`;
+  if (state === "manyExpired" && own) return `${verdict} ${speed}`;
   return verdict;
 }
 

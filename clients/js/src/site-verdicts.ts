@@ -11,6 +11,9 @@ export const AT_LIMIT: Record<string, string> = {
   Ceiling: "Your ceiling limits all proxies together, so more proxies would not help.",
 };
 export const FEW_EXPIRED = "The crawl is healthy, but fetch the pages that have reached their deadline again.";
+export const FEW_LOST = 'Some pages were given up, the last one after "{answer}", so fetch them again.';
+export const ALL_BANNED =
+  'The site has refused the latest requests of each proxy in use ("{answer}"), so pages may be missing.';
 export const NO_PAGES =
   "No page has arrived. Redirects and robots.txt do not count, nor does a response for which a rule raises an exception.";
 export const RATE_OF_OTHERS =
@@ -18,6 +21,9 @@ export const RATE_OF_OTHERS =
 
 /** The verdict of each state. The worst comes first. */
 export const VERDICTS = {
+  // If the site has another problem too, that remains its state, and this verdict comes first.
+  loginMoved:
+    "The login has moved to another address. Pages since then may be those of a logged-out visitor, so check them or log in again.",
   proxiesFail:
     'The proxies are failing, so check your balance and your password at the vendor. The last one to fail was {proxy} ("{answer}").',
   noProxy: "",

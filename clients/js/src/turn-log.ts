@@ -86,7 +86,10 @@ function failureCounter<R extends PageRequest, T>(
   const { host, request, attempt, isForProgram } = exchange;
   const { block } = attempt;
   let testsProxy = false;
+  let isFromSite: boolean | undefined;
   return (answer) => {
+    // The first answer is about this attempt, whereas a later `failure` may be that of a control request.
+    isFromSite ??= Boolean(attempt.reply) && !answer.failure;
     testsProxy ||= answer.action === "Control" && answer.failure?.kind === "ProxyError";
     if (answer.action === "Control") return;
     page.countFailure = undefined;
@@ -96,7 +99,8 @@ function failureCounter<R extends PageRequest, T>(
     const isLost = answer.action === "Stop" && !isNeverLost;
     const isRetry = (exchange.followsFailure && !page.hasControlFailed) || isRobotsTxt(request);
     const facts = { proxy: exchange.turn.proxy, isLost, isRetry, lacksControl: !hosts.hasServed(request) };
-    const failure = { ...describeFailure(attempt, answer, browser), ...facts, origin: originOf(request) };
+    const description = describeFailure(attempt, isFromSite ? {} : answer, browser);
+    const failure = { ...description, ...facts, origin: originOf(request) };
     page.asking.lastFailure = failure.answer;
     crawlLog.fail(host, exchange.started, exchange.address, failure);
     if (block && !isForProgram && crawlLog.keepsRefusing(host)) warnOfBlock(host, block, "everyExit", browser);

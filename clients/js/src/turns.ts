@@ -30,6 +30,7 @@ import { Download } from "./download.js";
 import { Forwarder, LeaseError, type Turn } from "./forwarder.js";
 import { HostMemory } from "./host-memory.js";
 import { Judge, type Judgement } from "./judge.js";
+import { LoginMoves } from "./login-moves.js";
 import { LoginSigns } from "./login-signs.js";
 import type { LeaseOptions } from "./options.js";
 import {
@@ -113,6 +114,7 @@ export class Turns<R extends PageRequest> {
   readonly #hosts = new HostMemory<R>();
   readonly #judge: Judge;
   readonly #logins = new LoginSigns();
+  readonly loginMoves: LoginMoves;
   /** Whether a block page that is given up is an error. Otherwise the program gets it, and may answer a challenge. */
   readonly raisesRefused: boolean;
 
@@ -123,6 +125,7 @@ export class Turns<R extends PageRequest> {
   ) {
     this.#asker = new TurnAsker(this.forwarder, options, maxWaitingPages);
     this.#judge = new Judge(options);
+    this.loginMoves = new LoginMoves(this.forwarder);
     this.raisesRefused = options.raiseRefused ?? true;
   }
 
@@ -232,7 +235,9 @@ export class Turns<R extends PageRequest> {
     const sent = { turn, address, host, request, chain, started, isRepetition, followsFailure };
     const robotsTxt = isRobotsTxt(request) || undefined;
     const report = { ...attempt.report, ...this.#logins.record(request, attempt), robotsTxt };
-    return { ...sent, attempt, report, challenge, isForProgram };
+    const exchange = { ...sent, attempt, report, challenge, isForProgram };
+    if (!this.options.rotate) this.loginMoves.note(exchange, report);
+    return exchange;
   }
 
   /** Makes an attempt in the page's turn. If it throws, `sendsSince` stays set, for the report of the interruption. */

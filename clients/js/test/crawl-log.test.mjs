@@ -31,6 +31,7 @@ for (const { name, steps, lines, words } of [...cases, ...healthCases]) {
         if (suspect) log.suspect(host, started);
         if (wait !== undefined) log.wait(host, wait);
         else if (step.failedTest) log.noteFailedControl(host, exit);
+        else if (step.moved) log.tellOfMovedLogin(host);
         else if (step.expired) log.expire(host, started);
         else if (failure) log.fail(numberedHost, started, exit, { ...failure, origin });
         else if (host) {

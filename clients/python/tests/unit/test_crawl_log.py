@@ -51,6 +51,8 @@ def play_event(log, step, number, started):
         log.wait(host, step["wait"])
     elif "failedTest" in step:
         log.note_failed_test(host, exit)
+    elif "moved" in step:
+        log.tell_of_moved_login(host)
     elif "expired" in step:
         log.expire(host, started)
     elif step.get("failure"):

@@ -172,7 +172,7 @@ class Simulation:
 
     # --- What a page calls on its pool ---------------------------------------------------------
 
-    def acquire(self, wanted, tried, *_, can_retry=True):
+    def acquire(self, wanted, tried, *_, can_retry=True, posts_login=False):
         """Returns the use of a free lease, or None. A retry prefers exits that it has not tried and that work."""
         candidates = self._usable_members()
         if tried:

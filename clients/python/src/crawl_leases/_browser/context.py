@@ -56,6 +56,8 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         options["session"] = named_session or f"browser-{uuid.uuid4()}"
         #: Whether it may change its exit freely. That is so until its first page, unless the user has named a session.
         self._may_change_exit = not named_session
+        #: Whether it may have logged in, because the user has named a session or a tab has submitted a form.
+        self._has_login = bool(named_session)
         #: Whether a challenge that the browser does not pass is retried like other blocks, because nobody wants it.
         self._retries_challenges = not named_session and bool(options.get("raise_refused", True))
         self._relay = Relay(self._wanted_for_relay, self._crawl, lambda: self._loading_tabs > 0)
@@ -76,7 +78,12 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
             raise
         self._end_with(context)
         context.on("page", self._replace_goto)
+        context.on("request", self._note_request)
         return context
+
+    def _note_request(self, request: Any) -> None:
+        if request.method == "POST" and request.is_navigation_request():
+            self._has_login = True
 
     def _end_with(self, context: Any) -> None:
         """Arranges for `_end` to run when the context closes, or when the connection to Playwright does."""
@@ -141,6 +148,8 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         self, page: Page, call: Any, resumed: Navigation | None, *, is_repeated: bool
     ) -> Attempted | None:
         """Makes an attempt, and leaves a broken proxy at once. Otherwise a session would wait two minutes for it."""
+        if self._has_login:
+            page.crawl.note_browser_login()
         attempted = await super()._attempt(page, call, resumed, is_repeated=is_repeated)
         if attempted is None:
             return None

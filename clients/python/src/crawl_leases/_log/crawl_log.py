@@ -132,6 +132,13 @@ class CrawlLog:
             minute.suspect()
             site.total.suspect()
 
+    def tell_of_moved_login(self, host: str) -> None:
+        """Warns that the host sees a login from another address. All its later lines say so too."""
+        with self._lock:
+            site, _ = self._site(host, monotonic())
+            site.note_moved_login()
+            self._write(f"{site.host}: {State.LOGIN_MOVED.value}", is_problem=True)
+
     def drop(self, host: str) -> None:
         """A request is lost, because the crawl stops before it has got its page."""
         with self._lock:

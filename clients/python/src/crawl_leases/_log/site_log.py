@@ -16,8 +16,10 @@ from .counts import MANY_HELD_BACK, MANY_LOST, Counts, Failure, rounded
 from .exit_counts import ExitsSeen
 from .streaks import DepthStreak, Streaks
 from .verdicts import (
+    ALL_BANNED,
     AT_LIMIT,
     FEW_EXPIRED,
+    FEW_LOST,
     NO_PAGES,
     RATE_OF_OTHERS,
     SUSPICION,
@@ -55,6 +57,7 @@ class SiteLog:
         #: Why its requests get no proxy, and when that was last so.
         self.waits_for: str | None = None
         self._waited_at = started
+        self._has_login_moved = False
         #: The problems that the log has named in this minute.
         self.announced: set[Problem] = set()
         self._streaks = Streaks(self.total)
@@ -81,6 +84,9 @@ class SiteLog:
 
     def announce(self, problem: Problem) -> None:
         self.announced.add(problem)
+
+    def note_moved_login(self) -> None:
+        self._has_login_moved = True
 
     def wait(self, reason: str | None, now: float) -> None:
         self.ended = now
@@ -163,19 +169,31 @@ class SiteLog:
             figures.append(f"{len(bans)} of {len(self._refusals_by_exit)} banned ({bans[-1].name})")
         start = f"{'Summary of ' if is_summary else ''}{self.host}: {', '.join(figures)}."
 
-        if state is State.HEALTHY:
-            verdict = _healthy_verdict(counts, own_limit)
+        moved = State.LOGIN_MOVED.value if self._has_login_moved else ""
+        if moved and not state.is_problem:
+            state, verdict = State.LOGIN_MOVED, self._losses(counts, bans)
+        elif state is State.HEALTHY:
+            verdict = self._losses(counts, bans) or _healthy_verdict(counts, own_limit)
         elif state is status_state:
             verdict = status_verdict
         else:
             verdict = self._verdict(state, counts, outage, bans)
-        sentences = [start, verdict, *self._remarks(state, counts, own_limit)]
+        sentences = [start, moved, verdict, *self._remarks(state, counts, own_limit, bans)]
         return state, " ".join(filter(None, sentences))
 
-    def _remarks(self, state: State, counts: Counts, own_limit: str) -> list[str]:
+    def _losses(self, counts: Counts, bans: list[Failure]) -> str:
+        """Returns the verdict for failures that are too few to change the state, but have cost pages or may do so."""
+        if counts.last_lost:
+            return FEW_LOST.format(answer=counts.last_lost.answer)
+        if bans and len(bans) == len(self._refusals_by_exit):
+            return ALL_BANNED.format(answer=bans[-1].answer)
+        return ""
+
+    def _remarks(self, state: State, counts: Counts, own_limit: str, bans: list[Failure]) -> list[str]:
         """Returns the sentences that follow the verdict."""
         remarks = []
-        if state is State.MANY_EXPIRED and own_limit:
+        has_losses = state is State.HEALTHY and self._losses(counts, bans)
+        if own_limit and (has_losses or state in (State.MANY_EXPIRED, State.LOGIN_MOVED)):
             remarks.append(f"The speed is limited by {own_limit}.")
         is_at_learned_rate = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
         if is_at_learned_rate and not self.total.refused:

@@ -15,6 +15,8 @@ AT_LIMIT = {
     "Ceiling": "Your ceiling limits all proxies together, so more proxies would not help.",
 }
 FEW_EXPIRED = "The crawl is healthy, but fetch the pages that have reached their deadline again."
+FEW_LOST = 'Some pages were given up, the last one after "{answer}", so fetch them again.'
+ALL_BANNED = 'The site has refused the latest requests of each proxy in use ("{answer}"), so pages may be missing.'
 #: This is no warning, because a host may have nothing but redirects to another one.
 NO_PAGES = (
     "No page has arrived. Redirects and robots.txt do not count, nor does a response for which a rule raises an "
@@ -33,6 +35,11 @@ SUSPICION = (
 class State(Enum):
     """The state of a site, with the worst one first. Each value is the template of its verdict."""
 
+    #: If the site has another problem too, that remains its state, and this verdict comes first.
+    LOGIN_MOVED = (
+        "The login has moved to another address. Pages since then may be those of a logged-out visitor, so check them "
+        "or log in again."
+    )
     PROXIES_FAIL = (
         "The proxies are failing, so check your balance and your password at the vendor. The last one to fail was "
         '{proxy} ("{answer}").'

@@ -56,6 +56,7 @@ def rule_in_own_pool(case: Case, judge: Judge, final: Final, control: Outcome | 
     case.crawl.pool.feedback.update_login(
         case.ticket, case.sent.method, last, final.sign, has_page=case.memory.host.has_served_page
     )
+    news.look_for_moved_login(case)
     if case.outcome.result == Result.OK:
         news.look_for_unknown_block(case)
         ruling = judge.succeed(case)

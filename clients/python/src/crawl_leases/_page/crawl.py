@@ -58,6 +58,8 @@ class Crawl:
         self.raises_refused = raises_refused
         #: The library for which the warning about an unknown block prints a rule.
         self.dialect = dialect
+        #: Whether it is a browser context that may have logged in.
+        self.has_browser_login = False
         self.lock = _background.lock()
         self._memories: OrderedDict[object, HostMemory] = OrderedDict()
         self.refused_paths = RefusedPaths()
@@ -72,6 +74,9 @@ class Crawl:
         while self._dead_hosts and monotonic() > next(iter(self._dead_hosts.values())) + RETRY_DEADLINE:
             self._dead_hosts.popitem(last=False)
         return len(self._dead_hosts)
+
+    def note_browser_login(self) -> None:
+        self.has_browser_login = True
 
     def count_dead_host(self, memory: HostMemory) -> None:
         self._dead_hosts.setdefault(memory, monotonic())

@@ -135,6 +135,13 @@ def _is_403_without_known_block(outcome: Outcome) -> bool:
     return outcome.result == Result.BANNED and outcome.status == BANNED_STATUS and not outcome.block
 
 
+def look_for_moved_login(case: Case) -> None:
+    """Warns if this attempt has taken a login to another address, whatever the reason for the move was."""
+    crawl = case.crawl
+    if crawl.pool.feedback.has_login_moved(case.ticket, case.outcome, has_unseen_login=crawl.has_browser_login):
+        crawl.log.tell_of_moved_login(case.address.hostname)
+
+
 def note_working_pool(case: Case) -> None:
     """A page has come through an ordinary lease. Warns once if the server has moved those to a fallback pool."""
     pools = case.memory.pools

@@ -113,6 +113,18 @@ class Feedback:
                 if not may_have_pass:
                     login.forget_exit()
 
+    def has_login_moved(self, ticket: Ticket, outcome: Outcome, *, has_unseen_login: bool) -> bool:
+        """Records the exit of a request. Returns whether it is the first that has shown a login another address.
+
+        `has_unseen_login` says that a browser may have logged in, whose cookies the requests do not show.
+        """
+        use = use_of(ticket)
+        spread = use.site.spread
+        with self._lock:
+            has_worked = outcome.result == Result.OK or use.visit.standing.has_worked
+            has_moved = spread.note_exit(use.member, use.exit, has_worked=has_worked)
+            return has_moved and (has_unseen_login or spread.login.sign is LoginSign.SENT)
+
     def note_browser_login(self, ticket: Ticket, sign: LoginSign, *, is_post: bool) -> None:
         """Records a successful request that a browser's page has sent by itself."""
         use = use_of(ticket)

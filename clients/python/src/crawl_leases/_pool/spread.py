@@ -6,6 +6,7 @@ Each `Site` has one `Spread`, which chooses the lease for its next request. A `M
 import logging
 from enum import Enum, auto
 
+from .._lease.exit import Exit
 from .._lease.wanted import Wanted
 from .login import Login, LoginSign
 from .member import Member
@@ -38,6 +39,8 @@ class Spread:
             self._mode = Mode.ONE_EXIT
         self.login = Login()
         self._has_warned = False
+        #: The address at which the site has last served the session or the login.
+        self._known_address: str | None = None
 
     @property
     def uses_several_exits(self) -> bool:
@@ -77,6 +80,21 @@ class Spread:
                 "pass rotate=True (in Scrapy, CRAWL_LEASES_ROTATE) to use more exits",
                 self._target,
             )
+
+    def note_exit(self, member: Member, exit: Exit, *, has_worked: bool) -> bool:
+        """Records the exit of a request that has ended. Returns whether the session or the login has moved to it."""
+        if self._mode is Mode.SESSION:
+            # At a gateway, the user name selects the address.
+            address = exit.name if exit.is_fixed else exit.lasting_url
+        elif self._mode is not Mode.ROTATING and self.login.has_logged_in and self.login.member is member:
+            address = exit.name if exit.is_fixed else exit.server
+        else:
+            return False
+        if address == self._known_address or not member.holding.has_exit(exit):
+            return False
+        has_moved = self._known_address is not None
+        self._known_address = address if has_worked else None
+        return has_moved
 
     def _needs_several(self, members: list[Member], waiting: int) -> bool:
         if min(len(members), self._max_leases) <= 1 or self.kept(members, waiting):
