@@ -229,7 +229,8 @@ def test_crawlee_signs_retries_anew(forwarder, shop, hook):  # noqa: F811
         });
         assert.equal((await crawler.run(urls)).requestsFinished, 20);"""
     run(forwarder, CHEERIO + text, urls=[*pages(shop.https, 20), f"{shop.https}/forbidden"], hook=hook)
-    nonces = [visit.headers["x-nonce"] for visit in shop.visits if visit.path != "/"]
+    own = [it for it in shop.visits if it.method == "GET" and it.path.startswith(("/page", "/forbidden"))]
+    nonces = [visit.headers["x-nonce"] for visit in own]
     assert len(set(nonces)) == len(nonces)
     assert cooldowns(shop) == set()
 
