@@ -124,13 +124,16 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls = {}, ...option
     const existing = pools.get(key);
     const pool = existing?.pool ?? openPool(user, url, tls);
     clearTimeout(existing?.idle);
-    // A pool that is closed still finishes its requests.
-    const close = () => {
-      pools.delete(key);
-      return pool.close();
-    };
-    pools.set(key, { pool, idle: setTimeout(close, IDLE_MS).unref() });
+    pools.set(key, { pool, idle: setTimeout(closePool, IDLE_MS, key).unref() });
     return pool;
+  }
+
+  /** A pool that is closed still finishes its requests. */
+  function closePool(key: string): void {
+    const open = pools.get(key);
+    pools.delete(key);
+    clearTimeout(open?.idle);
+    void open?.pool.close();
   }
 
   /** Sends one request without following redirects, and reads the body unless it is streamed. */
@@ -171,6 +174,10 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls = {}, ...option
         send(request, user, { ...settings, signal: anySignal(callersSignal, deadline) }),
       sendControl: (control, _failed, user, deadline) =>
         send(control, user, { signal: anySignal(callersSignal, deadline) }, controlTls),
+      // The vendor may limit the connections of an account, so the idle ones make room.
+      afterFailure: ({ error }) => {
+        if (error instanceof LeaseError && error.reason === "ProxyAuthFailed") [...pools.keys()].forEach(closePool);
+      },
       isLocal: isInvalidRequest,
       jar: "Program",
       follow: (chain, reply) => nextRequest(chain, reply, given.redirect),

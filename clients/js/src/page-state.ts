@@ -43,7 +43,7 @@ export interface Sender<R, T> {
   /** Recognises errors that say nothing about the exit or the site. They are thrown at once. */
   isLocal?(error: unknown): boolean;
   /** Runs when an attempt has failed, before the page waits for its next turn. */
-  afterFailure?(): void;
+  afterFailure?(attempt: Attempt<T>): void;
   /** Takes over the report of a success. Until that is sent, the lease keeps its exit. */
   defer?(report: () => Promise<unknown>): void;
 }

@@ -324,7 +324,7 @@ export class Turns<R extends PageRequest> {
   /** Discards a failed response, and lets the forwarder say how the page goes on. */
   async #reject<T>(page: PageState<R, T>, { attempt, chain, challenge, report }: Exchange<R, T>): Promise<void> {
     await attempt.reply?.discard?.();
-    page.sender.afterFailure?.();
+    page.sender.afterFailure?.(attempt);
     page.refused = { ...attempt, chain };
     page.isRefusalStale = false;
     if (attempt.block) page.blockPages++;
