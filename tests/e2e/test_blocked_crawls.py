@@ -414,12 +414,14 @@ def test_an_account_in_scrapy_gets_a_challenge_behind_a_redirect_at_once(shop, t
 
 
 @pytest.mark.group("more-crawls")
-@pytest.mark.parametrize(("name", "sent"), [("aws-waf", 1), ("amazon", 1), ("vercel", 2), ("cloudflare-challenge", 2)])
+@pytest.mark.parametrize(
+    ("name", "sent"), [("aws-waf", 1), ("amazon", 1), ("vercel", 2), ("cloudflare-challenge", 2), ("google", 2)]
+)
 @pytest.mark.parametrize("in_scrapy", [False, True], ids=["requests", "scrapy"])
-def test_a_post_is_repeated_only_after_403_or_429(name, sent, in_scrapy, shop, tmp_path):
-    """The four block pages have the statuses 202, 200, 429 and 403.
+def test_a_post_is_repeated_only_after_403_429_or_a_redirect(name, sent, in_scrapy, shop, tmp_path):
+    """The block pages have the statuses 202, 200, 429, 403 and 302.
 
-    Only the last two show that the site has not carried the POST out, so only then is it sent through another exit.
+    Only the last three show that the site has not carried the POST out, so only then is it sent again.
     """
     block_first(shop, name, 1)
     if in_scrapy:

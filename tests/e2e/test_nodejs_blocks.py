@@ -198,22 +198,25 @@ def test_the_rule_and_the_settings_of_the_user_win(shop):
 
 def test_a_blocked_post_is_not_repeated_and_its_response_stays_readable(shop):
     status, headers, body = block_page("aws-waf")
-    sorry = {"/order": (status, headers, body), "/search": (302, {"Location": "/sorry/index?continue=a"}, "")}
-    shop.policy = lambda visit: sorry.get(visit.path, (429, {}, "Unusual traffic"))
+    shop.page = status, headers, body
     program = """
         const fetch = leaseFetch({ tls, raiseRefused: false });
         const post = (path) => fetch(site + path, { method: "POST", body: "a", stream: true });
 
         const order = await post("/order");
         assert.equal(order.headers.get("px-block"), "aws-waf");
-        assert.equal(await order.text(), body);
-
-        const search = await post("/search");
-        assert.equal(search.headers.get("px-block"), "google");
-        assert.equal(await search.text(), "Unusual traffic");"""
+        assert.equal(await order.text(), body);"""
     with connect("six") as forwarder:
         run(forwarder, FETCH + program, site=shop.https, body=body)
-    assert len(shop.visits) == 3, "the two POSTs, and the target of the redirect"
+    assert len(shop.visits) == 1
+
+
+def test_a_post_that_is_redirected_to_a_known_captcha_goes_through_another_exit(shop):
+    shop.ban_first(response=(302, {"Location": "/sorry/index?continue=a"}, ""))
+    program = 'assert.equal((await leaseFetch({ tls })(site, { method: "POST", body: "a" })).status, 200);'
+    with connect("six") as forwarder:
+        run(forwarder, FETCH + program, site=shop.https)
+    assert [visit.body for visit in shop.visits] == [b"a", b"a"]
 
 
 def test_a_block_page_is_not_taken_for_an_empty_robots_txt(shop):
