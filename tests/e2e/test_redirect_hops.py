@@ -137,8 +137,14 @@ def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged_in_node(shop
 
 
 def redirect_once_to_a_broken_page(shop):
-    """Redirects only the site's second request, to /crash, which always gets 500."""
-    shop.policy = lambda visit: (302, {"Location": "/crash"}, "") if len(shop.visits) == 2 else None
+    """Redirects only the site's second request, to a page that always gets 503, which may be a refusal."""
+
+    def policy(visit):
+        if visit.path == "/unavailable":
+            return 503, {}, ""
+        return (302, {"Location": "/unavailable"}, "") if len(shop.visits) == 2 else None
+
+    shop.policy = policy
 
 
 @pytest.mark.group("more-crawls")

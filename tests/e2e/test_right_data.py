@@ -267,7 +267,7 @@ def check_forbidden_page(shop: Site, library: str, unknown_path: Response, **opt
     assert cooldowns(shop) == set()
     if "session" in options:
         own_visits = [visit for visit in shop.visits if visit.path.startswith(("/page/", "/forbidden"))]
-        assert len({visit.address for visit in own_visits}) == 1
+        assert len({visit.address for visit in own_visits if visit.method == "GET"}) == 1
 
 
 @pytest.mark.group("more-crawls")

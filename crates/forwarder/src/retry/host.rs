@@ -68,7 +68,7 @@ impl ExitRecord {
 
     /// Counts an attempt through this exit. One without a tunnel has not reached the host, and so is no failure here.
     fn add(&mut self, attempt: &Attempt) {
-        self.seen_at = attempt.ended;
+        self.seen_at = self.seen_at.max(attempt.ended);
         if attempt.kind == Kind::Ok {
             self.worked_from = self.worked_from.max(attempt.started);
             self.end_failures();
@@ -299,8 +299,10 @@ impl Host {
         self.breaker.note_success(Success::Response);
     }
 
-    /// Ends the host's streak after a better exit was found, because the failures so far were those of one exit.
-    pub(super) fn note_better_exit(&mut self) {
+    /// A test has shown that this exit has caused the failures so far, also those of other pages.
+    pub(super) fn note_better_exit(&mut self, attempt: &Attempt) {
+        let exit = self.exit_mut(&attempt.exit);
+        exit.blamed_at = exit.seen_at;
         self.end_streak();
     }
 

@@ -55,7 +55,7 @@ class ExitRecord:
         self.cuts = 0
 
     def add(self, attempt: Attempt) -> None:
-        self.seen_at = attempt.ended
+        self.seen_at = max(self.seen_at, attempt.ended)
         if attempt.kind is Kind.OK:
             self.worked_from = max(self.worked_from, attempt.started)
             self.end_failures()
@@ -182,8 +182,10 @@ class Host:
         if not is_robots_txt:
             self.breaker.note_success(Success.PAGE)
 
-    def note_better_exit(self) -> None:
-        """Forgets the host's streak of failures, because a test has shown that one exit has caused it."""
+    def note_better_exit(self, attempt: Attempt) -> None:
+        """A test has shown that this exit has caused the failures so far, also those of other pages."""
+        exit = self.exit(attempt.exit)
+        exit.blamed_at = exit.seen_at
         self._end_streak()
 
     def note_bad_page(self, status: int | None) -> None:

@@ -178,7 +178,7 @@ class Retries:
             self._record(host, attempt, control=None)
             self._strikes.pardon()
             self._tries = 0
-            host.note_better_exit()
+            host.note_better_exit(attempt)
             return Finding.WORSE_EXIT
         if attempt.is_bad_certificate:
             is_repeated = self._has_had_bad_certificate
@@ -264,7 +264,9 @@ class Retries:
             has_searched = host.streak.failures * (1 + attempt.dead_hosts) >= BREAKER_FAILURES
             if is_new_ban and not (has_searched or host.has_served):
                 return Finding.SEARCH_FOR_EXIT
-            if host.breaker.seconds_left_to_start:
+            # If its earlier failures were pardoned, an outage may have ended just before the control request.
+            is_first_strike = self._strikes.recent == [attempt]
+            if host.breaker.seconds_left_to_start or is_first_strike:
                 return Finding.STARTING_HOST
         return Finding.STARTING_HOST if has_retries else Finding.DEAD_HOST
 

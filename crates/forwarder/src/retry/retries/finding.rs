@@ -28,7 +28,7 @@ impl Retries {
             self.record(host, attempt, None);
             self.strikes.pardon();
             self.tries = 0;
-            host.note_better_exit();
+            host.note_better_exit(attempt);
             return Finding::WorseExit;
         }
         if attempt.is_bad_certificate {
@@ -121,7 +121,9 @@ impl Retries {
         {
             return finding;
         }
-        if has_retries {
+        // If its earlier failures were pardoned, an outage may have ended just before the control request.
+        let is_first_strike = attempt.kind != Kind::NoTunnel && self.strikes.count_recent() == 1;
+        if has_retries || (may_exceed_retries && is_first_strike) {
             Finding::StartingHost
         } else {
             Finding::DeadHost
