@@ -152,7 +152,8 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
         assert fetch(f"{shop.https}/form?item=a%20b c#top", b"order") == 200
         assert [visit.body for visit in shop.visits] == [b"order"] * 2
         # The POST may have been a login, so the first page takes its exit. The other three test the suspected exits.
-        assert [fetch(url) for url in pages(shop.http, 4)] == [200] * 4
+        # Each scheme needs a page of its own before it gets control requests.
+        assert [fetch(url) for url in pages(shop.http, 2) + pages(shop.https, 2)] == [200] * 4
         assert [fetch(url) for url in pages(shop.https, 3, "forbidden")] == [403] * 3
         with pytest.raises(PageRefused):
             fetch(f"{shop.http}/captcha")
