@@ -415,13 +415,14 @@ def test_an_account_in_scrapy_gets_a_challenge_behind_a_redirect_at_once(shop, t
 
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(
-    ("name", "sent"), [("aws-waf", 1), ("amazon", 1), ("vercel", 2), ("cloudflare-challenge", 2), ("google", 2)]
+    ("name", "sent"),
+    [("aws-waf", 1), ("amazon", 1), ("vercel", 2), ("cloudflare-challenge", 2), ("google", 2), ("shopify", 2)],
 )
 @pytest.mark.parametrize("in_scrapy", [False, True], ids=["requests", "scrapy"])
-def test_a_post_is_repeated_only_after_403_429_or_a_redirect(name, sent, in_scrapy, shop, tmp_path):
-    """The block pages have the statuses 202, 200, 429, 403 and 302.
+def test_a_post_is_repeated_only_after_a_3xx_or_a_4xx(name, sent, in_scrapy, shop, tmp_path):
+    """The block pages have the statuses 202, 200, 429, 403, 302 and 430.
 
-    Only the last three show that the site has not carried the POST out, so only then is it sent again.
+    Only the last four show that the site has not carried the POST out, so only then is it sent again.
     """
     block_first(shop, name, 1)
     if in_scrapy:

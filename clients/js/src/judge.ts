@@ -10,7 +10,6 @@ import type { Deadline } from "./deadline.js";
 import { BadUrlError, FATAL_REASONS, forwarderError, LeaseError, type Turn } from "./forwarder.js";
 import { check, type LeaseOptions, RESULTS, type Result } from "./options.js";
 import type { Sender } from "./page-state.js";
-import { REDIRECTS } from "./redirects.js";
 import { parseRetryAfter } from "./retry-after.js";
 
 /** `result` is missing if only the status has decided. */
@@ -100,6 +99,6 @@ function withResponse<T>(reply: Reply<T>, { isGood, result, block }: Judgement):
   const { status, headers } = reply;
   const retryAfterSeconds = block ? undefined : parseRetryAfter(headers);
   // A block page with a status such as 200 does not show that the site has left a POST undone.
-  const hadNoEffect = block ? [403, 429, ...REDIRECTS].includes(status) : (result ?? resultOf(status)) !== "Error";
+  const hadNoEffect = block ? status >= 300 && status < 500 : (result ?? resultOf(status)) !== "Error";
   return { reply, isGood, block, hadNoEffect, report: { result, httpStatus: status, retryAfterSeconds } };
 }

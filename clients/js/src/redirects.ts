@@ -2,7 +2,7 @@
 import type { Reply } from "./attempt.js";
 
 export const MAX_REDIRECTS = 20;
-export const REDIRECTS = [301, 302, 303, 307, 308];
+const REDIRECTS = [301, 302, 303, 307, 308];
 
 export interface HttpRequest {
   url: string;

@@ -98,11 +98,10 @@ class Outcome:
     def was_turned_away(self) -> bool:
         """Whether the site has refused the request without carrying it out, so that even a POST may be sent again.
 
-        A known block counts only as a redirect or with status 403 or 429, because an ordinary page might be mistaken
-        for a block page.
+        A known block counts only with a 3xx or a 4xx, because an ordinary page might be mistaken for a block page.
         """
         if self.block:
-            return self.status in (BANNED_STATUS, RATE_LIMITED_STATUS, *REDIRECTS)
+            return self.status in range(300, 500)
         return self.result in REFUSALS and not self.may_be_outage
 
     @property
