@@ -75,7 +75,7 @@ impl Login {
         self.post != Hint::Unseen
     }
 
-    /// Whether the site may know a login by the address of the kept lease.
+    /// Whether leaving the kept lease could log the crawl out.
     pub(super) fn is_at_stake(&self) -> bool {
         self.has_posted() && !self.is_untried
     }
@@ -91,8 +91,8 @@ impl Login {
         }
     }
 
-    /// Binds the crawl before the answer to a POST with credentials, or requests that run beside
-    /// it would use other exits.
+    /// Counts a POST with credentials as a login as soon as it asks for an exit. If we waited for
+    /// its response, parallel requests would show the credentials to other exits.
     pub(super) fn note_post(&mut self, now: Duration) {
         self.post = Hint::Open(now);
     }
@@ -101,7 +101,7 @@ impl Login {
         self.is_parallel = true;
     }
 
-    /// Gives a login that has lost its lease that of its next request, so that the site sees it from no other exits.
+    /// A request starts on `lease`. If the crawl has logged in but keeps no lease, it keeps this one.
     pub(super) fn note_start(&mut self, lease: LeaseId) {
         if self.lease.is_none() && self.has_posted() && self.sends_credentials {
             self.lease = Some(lease);

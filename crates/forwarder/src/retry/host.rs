@@ -299,7 +299,7 @@ impl Host {
         self.breaker.note_success(Success::Response);
     }
 
-    /// A test has shown that this exit has caused the failures so far, also those of other pages.
+    /// Blames the attempt's exit for the failures of all pages so far, because another exit works.
     pub(super) fn note_better_exit(&mut self, attempt: &Attempt) {
         let exit = self.exit_mut(&attempt.exit);
         exit.blamed_at = exit.seen_at;

@@ -90,11 +90,12 @@ fn is_stuck(host: &Host, attempt: &Attempt) -> bool {
     let must_stay = attempt.tie == Tie::Required || attempt.returns_challenge();
     let is_due = attempt
         .streak
-        .is_due(attempt.ended, patience(host, attempt));
-    !must_stay && attempt.needs_same_exit() && (is_due || is_first_lost_form(attempt))
+        .is_due(attempt.ended, patience(host, attempt))
+        || is_first_lost_form(attempt);
+    !must_stay && attempt.needs_same_exit() && is_due
 }
 
-/// Whether a block page has cost a visitor a request, such as a login. A streak would cost more of them.
+/// Whether the first failure on this exit is a block page, for a request that cannot be retried.
 fn is_first_lost_form(attempt: &Attempt) -> bool {
     let is_lost = attempt.is_block && !attempt.may_repeat;
     is_lost && is_refused_before_login(attempt) && attempt.streak.failures == 1

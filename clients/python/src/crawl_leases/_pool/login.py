@@ -120,7 +120,7 @@ class Login:
             self._lease_and_exit = self._last_post
 
     def note_post_with_login(self) -> None:
-        """Such a request binds the crawl before its answer, or those that run beside it would use other exits."""
+        """Counts the crawl as logged in before the response, so that parallel requests use the same exit."""
         self.has_logged_in = True
         self.sign = LoginSign.SENT
 

@@ -183,7 +183,7 @@ class Host:
             self.breaker.note_success(Success.PAGE)
 
     def note_better_exit(self, attempt: Attempt) -> None:
-        """A test has shown that this exit has caused the failures so far, also those of other pages."""
+        """Blames the attempt's exit for the failures of all pages so far, because another exit works."""
         exit = self.exit(attempt.exit)
         exit.blamed_at = exit.seen_at
         self._end_streak()

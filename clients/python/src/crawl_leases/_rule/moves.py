@@ -81,7 +81,7 @@ def _is_stuck(host: Host, attempt: Attempt) -> bool:
 
 
 def _is_first_lost_form(attempt: Attempt) -> bool:
-    """Whether a block page has cost a visitor a request, such as a login. A streak would cost more of them."""
+    """Whether the first failure on this exit is a block page, for a request that cannot be retried."""
     is_lost = attempt.is_block and not attempt.may_repeat
     return is_lost and _is_visitor_refused(attempt) and attempt.streak.failures == 1
 
