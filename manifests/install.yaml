@@ -3638,7 +3638,7 @@ rules:
   resources: [proxyendpoints, proxycooldowns, proxysites]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
-  resources: [leasedemands, proxymetrics, proxyusages]
+  resources: [leasablepools, leasedemands, proxymetrics, proxyusages]
   verbs: [get, list]
 # Asks which proxies could be leased. It leases none.
 - apiGroups: [leases.crawl.example.com]
@@ -3660,8 +3660,8 @@ rules:
   resources: [leaseadmissions, leasedemands, proxymetrics, proxyusages]
   verbs: [get, list]
 ---
-# For administrators of a namespace: change, renew and delete the leases of others, and decide how long exits rest for a
-# site.
+# For those on call: read the fleet, change, renew and delete the leases of others, and decide how long exits rest for a
+# site. Every namespace's `admin` has these permissions, so they include no Secrets and no change of proxies or pools.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -3678,10 +3678,25 @@ rules:
 - apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]
-# poolusages show what other namespaces have crawled through the pools of this one.
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxyusages, poolusages]
+  resources: [proxyendpoints]
+  verbs: [get, list, watch]
+# poolusages show who holds the proxies of this namespace, and what other namespaces crawl through them.
+- apiGroups: [leases.crawl.example.com]
+  resources: [leasablepools, leaseadmissions, leasedemands, proxymetrics, proxyusages, poolusages]
   verbs: [get, list]
+- apiGroups: [leases.crawl.example.com]
+  resources: [leasereviews]
+  verbs: [create]
+- apiGroups: [crawl.example.com]
+  resources: [proxies, proxypools]
+  verbs: [get, list, watch]
+- apiGroups: [autoscale.example.com]
+  resources: [autoscalers]
+  verbs: [get, list, watch]
+- apiGroups: ["", events.k8s.io]
+  resources: [events]
+  verbs: [get, list, watch]
 ---
 # To authenticate and authorize clients that read its metrics.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -3824,7 +3839,8 @@ rules:
   resources: [proxypools/scale]
   verbs: [get, update, patch]
 ---
-# For fleet owners who do not have the role `edit`. They manage proxies and cooldowns, and see leases.
+# For fleet owners who do not have the role `edit`. They manage proxies and cooldowns, and see leases and AutoScalers.
+# Keep this within the role `admin`, or the administrator of a namespace could not grant it.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -3840,11 +3856,20 @@ rules:
   resources: [proxyleases, proxyendpoints]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
-  resources: [leasedemands, proxymetrics, proxyusages, poolusages]
+  resources: [leasablepools, leaseadmissions, leasedemands, proxymetrics, proxyusages, poolusages]
   verbs: [get, list]
+- apiGroups: [leases.crawl.example.com]
+  resources: [leasereviews]
+  verbs: [create]
 - apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+- apiGroups: [autoscale.example.com]
+  resources: [autoscalers]
+  verbs: [get, list, watch]
+- apiGroups: ["", events.k8s.io]
+  resources: [events]
+  verbs: [get, list, watch]
 
 ---
 apiVersion: rbac.authorization.k8s.io/v1

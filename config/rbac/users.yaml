@@ -29,7 +29,8 @@ rules:
   resources: [proxypools/scale]
   verbs: [get, update, patch]
 ---
-# For fleet owners who do not have the role `edit`. They manage proxies and cooldowns, and see leases.
+# For fleet owners who do not have the role `edit`. They manage proxies and cooldowns, and see leases and AutoScalers.
+# Keep this within the role `admin`, or the administrator of a namespace could not grant it.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -45,8 +46,17 @@ rules:
   resources: [proxyleases, proxyendpoints]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
-  resources: [leasedemands, proxymetrics, proxyusages, poolusages]
+  resources: [leasablepools, leaseadmissions, leasedemands, proxymetrics, proxyusages, poolusages]
   verbs: [get, list]
+- apiGroups: [leases.crawl.example.com]
+  resources: [leasereviews]
+  verbs: [create]
 - apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+- apiGroups: [autoscale.example.com]
+  resources: [autoscalers]
+  verbs: [get, list, watch]
+- apiGroups: ["", events.k8s.io]
+  resources: [events]
+  verbs: [get, list, watch]

@@ -152,7 +152,7 @@ rules:
   resources: [proxyendpoints, proxycooldowns, proxysites]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
-  resources: [leasedemands, proxymetrics, proxyusages]
+  resources: [leasablepools, leasedemands, proxymetrics, proxyusages]
   verbs: [get, list]
 # Asks which proxies could be leased. It leases none.
 - apiGroups: [leases.crawl.example.com]
@@ -174,8 +174,8 @@ rules:
   resources: [leaseadmissions, leasedemands, proxymetrics, proxyusages]
   verbs: [get, list]
 ---
-# For administrators of a namespace: change, renew and delete the leases of others, and decide how long exits rest for a
-# site.
+# For those on call: read the fleet, change, renew and delete the leases of others, and decide how long exits rest for a
+# site. Every namespace's `admin` has these permissions, so they include no Secrets and no change of proxies or pools.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -192,7 +192,22 @@ rules:
 - apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]
-# poolusages show what other namespaces have crawled through the pools of this one.
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxyusages, poolusages]
+  resources: [proxyendpoints]
+  verbs: [get, list, watch]
+# poolusages show who holds the proxies of this namespace, and what other namespaces crawl through them.
+- apiGroups: [leases.crawl.example.com]
+  resources: [leasablepools, leaseadmissions, leasedemands, proxymetrics, proxyusages, poolusages]
   verbs: [get, list]
+- apiGroups: [leases.crawl.example.com]
+  resources: [leasereviews]
+  verbs: [create]
+- apiGroups: [crawl.example.com]
+  resources: [proxies, proxypools]
+  verbs: [get, list, watch]
+- apiGroups: [autoscale.example.com]
+  resources: [autoscalers]
+  verbs: [get, list, watch]
+- apiGroups: ["", events.k8s.io]
+  resources: [events]
+  verbs: [get, list, watch]
