@@ -66,6 +66,7 @@ EXAMPLES = {
     "ProxyMetrics": (get("proxymetrics"), "operate/watch.md"),
     "ProxyUsage": (get("proxyusages"), "fleet/costs.md"),
     "PoolUsage": (get("poolusages"), "fleet/costs.md"),
+    "LeasablePool": (get("leasablepools"), "fleet/two-teams.md"),
     "LeaseDemand": (get("leasedemands"), "scale/demand.md"),
     "LeaseReview": (code("sh", REVIEW), "operate/watch.md"),
     "LeaseAdmission": (get("leaseadmissions"), "leases/admission.md"),

@@ -26,6 +26,7 @@ use aggregated_api::auth::Attributes;
 use aggregated_api::error::ApiError;
 use aggregated_api::http::ApiServiceBuilder;
 use aggregated_api::registry::{ComputedResource, InvalidResource, Resource};
+use crawl_api::leasable_pool::LeasablePool;
 use crawl_api::lease::ProxyLease;
 use crawl_api::lease_demand::LeaseDemand;
 use crawl_api::lease_review::LeaseReview;
@@ -44,6 +45,7 @@ const MAX_VALUES: usize = 12_000;
 /// Resources whose objects are computed for each request.
 pub struct ComputedResources {
     demands: ComputedResource<LeaseDemand>,
+    leasable_pools: ComputedResource<LeasablePool>,
     metrics: ComputedResource<ProxyMetrics>,
     reviews: ComputedResource<LeaseReview>,
     proxy_usages: ComputedResource<ProxyUsage>,
@@ -54,6 +56,7 @@ impl ComputedResources {
     pub fn new(leases: &Arc<LeaseStrategy>) -> Result<Self, InvalidResource> {
         Ok(Self {
             demands: leasedemands::resource(leases.allocator.clone(), Arc::clone(&leases.cluster))?,
+            leasable_pools: proxyleases::leasable_pools::resource(leases)?,
             metrics: proxymetrics::resource(MetricsStrategy {
                 allocator: leases.allocator.clone(),
                 cluster: Arc::clone(&leases.cluster),
@@ -80,7 +83,12 @@ pub fn needs_leader(request: &Attributes) -> bool {
         Attributes::Resource { verb, resource, .. } => {
             let is_computed = matches!(
                 &**resource,
-                "leaseadmissions" | "leasedemands" | "proxymetrics" | "proxyusages" | "poolusages"
+                "leasablepools"
+                    | "leaseadmissions"
+                    | "leasedemands"
+                    | "proxymetrics"
+                    | "proxyusages"
+                    | "poolusages"
             );
             // In a full store, only the leader knows which logins have ended.
             let lists_bindings = resource == "proxyendpoints" && verb == "list";
@@ -104,6 +112,7 @@ pub fn serve(
     server
         .max_values(MAX_VALUES)
         .computed_resource(computed.demands)
+        .computed_resource(computed.leasable_pools)
         .computed_resource(computed.metrics)
         .computed_resource(computed.reviews)
         .computed_resource(computed.proxy_usages)

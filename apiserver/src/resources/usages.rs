@@ -1,5 +1,5 @@
 //! The resources `proxyusages` and `poolusages`: the daily sums, in the namespace of the leases and in that of the pools.
-//! Today's `ProxyUsage` also shows what the crawlers are doing now.
+//! Today's objects also show what the crawlers are doing now, and the `PoolUsage` named `now` has the leases of other namespaces.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use aggregated_api::registry::{
     ComputedResource, InvalidResource, Object, ReadStrategy, RequestCtx,
 };
 use async_trait::async_trait;
-use crawl_api::usage::{PoolUsage, ProxyUsage, UsageRow, UsageStatus, day_of};
+use crawl_api::usage::{NOW, PoolLease, PoolUsage, ProxyUsage, UsageRow, UsageStatus, day_of};
 use jiff::civil::Date;
 
 use super::proxyleases::LeaseStrategy;
@@ -19,10 +19,6 @@ use crate::usage::name_if_deleted;
 
 /// What differs between `ProxyUsage` and `PoolUsage`.
 pub(super) trait UsageKind: Object + Default {
-    /// Whether today's object shows what the crawlers are doing. The owner of a pool may not read what the crawlers of other
-    /// namespaces have reported about their failures.
-    const HAS_ACTIVITY: bool;
-
     /// Chooses the namespace in which a row can be read.
     fn shown_in<'a>(lease_namespace: &'a str, pool_namespace: &'a str) -> &'a str;
 
@@ -30,8 +26,6 @@ pub(super) trait UsageKind: Object + Default {
 }
 
 impl UsageKind for ProxyUsage {
-    const HAS_ACTIVITY: bool = true;
-
     fn shown_in<'a>(lease_namespace: &'a str, _: &'a str) -> &'a str {
         lease_namespace
     }
@@ -43,8 +37,6 @@ impl UsageKind for ProxyUsage {
 }
 
 impl UsageKind for PoolUsage {
-    const HAS_ACTIVITY: bool = false;
-
     fn shown_in<'a>(_: &'a str, pool_namespace: &'a str) -> &'a str {
         pool_namespace
     }
@@ -77,28 +69,77 @@ impl<K: UsageKind> ReadStrategy<K> for UsageStrategy {
     /// The objects of one day. Today's also show what the crawlers are doing, even in a namespace that has no usage
     /// yet and is therefore missing from a plain list.
     async fn list_named(&self, ctx: &RequestCtx, name: &str) -> Result<Vec<K>, ApiError> {
+        if name == NOW {
+            return Ok(self.leases_of_others(ctx));
+        }
         let mut days = self.sums::<K>(ctx, Some(name));
         let today = day_of(ctx.now);
-        if K::HAS_ACTIVITY && name == today.to_string() {
+        if name == today.to_string() {
             for status in days.values_mut() {
                 status.activity = Some(Vec::new());
             }
-            for (namespace, mut site, failures) in self.0.allocator.activity(&ctx.namespace) {
-                let reported = |last| reported_failure(&last, &*ctx.clock);
-                site.proxy_failure = failures.of_proxy.map(reported);
-                site.host_failure = failures.of_host.map(reported);
-                let status = days.entry((namespace.to_string(), today)).or_default();
-                status.activity.get_or_insert_default().push(site);
+            let is_wanted = |leasing: &str, owner: &str| is_asked_for::<K>(ctx, leasing, owner);
+            for (mut crawl, failures) in self.0.allocator.activity(&is_wanted) {
+                let shown_in = K::shown_in(&crawl.namespace, &crawl.pool_namespace).to_owned();
+                // A failure quotes what a crawler has got, which is not for other namespaces.
+                if shown_in == crawl.namespace {
+                    let reported = |last| reported_failure(&last, &*ctx.clock);
+                    crawl.proxy_failure = failures.of_proxy.map(reported);
+                    crawl.host_failure = failures.of_host.map(reported);
+                }
+                let status = days.entry((shown_in, today)).or_default();
+                status.activity.get_or_insert_default().push(crawl);
             }
         }
         Ok(objects(days))
     }
 }
 
+/// Whether the request is for the namespace that shows what `leasing` does in the pools of `owner`.
+fn is_asked_for<K: UsageKind>(ctx: &RequestCtx, leasing: &str, owner: &str) -> bool {
+    ctx.namespace.is_empty() || ctx.namespace == K::shown_in(leasing, owner)
+}
+
 /// The usage by namespace and day.
 type Days = BTreeMap<(String, Date), UsageStatus>;
 
 impl UsageStrategy {
+    /// The objects named `now`. A `ProxyUsage` shows no other namespace, so there is none of that kind.
+    fn leases_of_others<K: UsageKind>(&self, ctx: &RequestCtx) -> Vec<K> {
+        let is_wanted = |leasing: &str, owner: &str| {
+            K::shown_in(leasing, owner) != leasing && is_asked_for::<K>(ctx, leasing, owner)
+        };
+        let mut keys = self.0.allocator.present_leases(&is_wanted);
+        keys.sort();
+        let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+        if is_wanted("", &ctx.namespace) {
+            by_owner.insert(ctx.namespace.clone(), Vec::new());
+        }
+        for key in keys {
+            let lease = self
+                .0
+                .context
+                .collections
+                .leases
+                .get(&key.namespace, &key.name);
+            // The name may belong to a newer lease by now.
+            if let Some(lease) = lease.map(PoolLease::from)
+                && is_wanted(&lease.namespace, &lease.pool_namespace)
+            {
+                let owner = lease.pool_namespace.clone();
+                by_owner.entry(owner).or_default().push(lease);
+            }
+        }
+        let objects = by_owner.into_iter().map(|(namespace, leases)| {
+            let status = UsageStatus {
+                leases: Some(leases),
+                ..UsageStatus::default()
+            };
+            object(namespace, NOW.to_owned(), day_of(ctx.now), status)
+        });
+        objects.collect()
+    }
+
     /// The sums of the day with this name, or of all days.
     fn sums<K: UsageKind>(&self, ctx: &RequestCtx, name: Option<&str>) -> Days {
         let mut days = Days::new();
@@ -108,8 +149,8 @@ impl UsageStrategy {
             }
             let is_wanted = |pool: &PoolKey| {
                 let shown_in = K::shown_in(&namespace, &pool.namespace);
-                let is_asked_for = ctx.namespace.is_empty() || ctx.namespace == shown_in;
-                is_asked_for && name_if_deleted(shown_in).is_none()
+                is_asked_for::<K>(ctx, &namespace, &pool.namespace)
+                    && name_if_deleted(shown_in).is_none()
             };
             for row in sums.rows(&namespace, is_wanted) {
                 let shown_in = K::shown_in(&namespace, &row.pool_namespace).to_owned();
@@ -145,12 +186,15 @@ fn add_row(status: &mut UsageStatus, mut row: UsageRow) {
 }
 
 fn objects<K: UsageKind>(days: Days) -> Vec<K> {
-    let objects = days.into_iter().map(|((namespace, day), status)| {
-        let mut object = K::default();
-        object.meta_mut().namespace = Some(namespace);
-        object.meta_mut().name = Some(day.to_string());
-        object.fill(day.to_string(), status);
-        object
-    });
-    objects.collect()
+    days.into_iter()
+        .map(|((namespace, day), status)| object(namespace, day.to_string(), day, status))
+        .collect()
+}
+
+fn object<K: UsageKind>(namespace: String, name: String, day: Date, status: UsageStatus) -> K {
+    let mut object = K::default();
+    object.meta_mut().namespace = Some(namespace);
+    object.meta_mut().name = Some(name);
+    object.fill(day.to_string(), status);
+    object
 }

@@ -1,5 +1,5 @@
-//! `SiteActivity`: what the crawlers of a namespace are doing at each site now. lease-apiserver puts
-//! one entry for each site into the status of today's `ProxyUsage`. `kubectl px why` and `kubectl px top` read them.
+//! `SiteActivity`: what the crawlers of a namespace are doing now at one site, through one pool. lease-apiserver puts
+//! these entries into the status of today's `ProxyUsage` and `PoolUsage`. `kubectl px why` and `kubectl px top` read them.
 //!
 //! Here a *page* is any response that is not a refusal. A *tunnel* is an HTTPS connection whose responses the lease's holder
 //! cannot see. Each tunnel counts as one page.
@@ -8,15 +8,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::lease_report::ReportedFailure;
-use crate::pace::Rate;
+use crate::pace::{Rate, RateLimit};
 
-/// What the crawlers of one namespace are doing at one site.
+/// What the crawlers of one namespace are doing at one site, through one pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SiteActivity {
+    /// The namespace of the leases.
+    pub namespace: String,
     /// The registrable domain.
     pub site: String,
-    /// The namespace of the proxies that most of its leases have or wait for.
+    /// The namespace of the proxies that its leases have or wait for.
     pub pool_namespace: String,
     /// The name of their pool. It is missing for proxies without a pool.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,10 +55,46 @@ pub struct SiteActivity {
     pub working_proxies: i32,
     /// Those of them that the site has banned, and that have not worked since.
     pub banned_proxies: i32,
-    /// The last failure of a proxy in the last ten minutes. It is missing if a page has come since.
+    /// The limits of the site that apply to these leases, whichever namespace has set them.
+    pub limits: RateLimits,
+    /// The limit that holds them back now. It is missing if they send less than they may.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limited_by: Option<RateLimit>,
+    /// The last failure of a proxy in the last ten minutes. It is missing if a page has come since. Only the namespace of the leases
+    /// sees it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy_failure: Option<ReportedFailure>,
     /// The same for a host of the site.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_failure: Option<ReportedFailure>,
+}
+
+/// The requests a second that each limit of a site allows. A limit that does not exist is missing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RateLimits {
+    /// The lowest ceiling for all exits together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceiling: Option<Rate>,
+    /// The lowest ceiling for each exit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceiling_per_exit: Option<Rate>,
+    /// The learned rate of the busiest host, if it is that of all exits together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site_total: Option<Rate>,
+    /// The learned rate of the busiest host, if it is that of each exit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site_per_exit: Option<Rate>,
+}
+
+impl RateLimits {
+    /// The rate of one limit.
+    pub fn of(self, limit: RateLimit) -> Option<Rate> {
+        match limit {
+            RateLimit::Ceiling => self.ceiling,
+            RateLimit::CeilingPerExit => self.ceiling_per_exit,
+            RateLimit::SiteTotal => self.site_total,
+            RateLimit::SitePerExit => self.site_per_exit,
+        }
+    }
 }

@@ -10,14 +10,20 @@ use std::str::FromStr;
 use jiff::civil::Date;
 use jiff::tz::Offset;
 use jiff::{Timestamp, ToSpan};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::activity::SiteActivity;
+use crate::lease::{Holder, LeasePhase, ProxyLease};
+use crate::target;
 
 /// For how many days the sums are kept, including today.
 pub const KEPT_DAYS: u8 = 35;
+
+/// The name of the `PoolUsage` that has the present leases of other namespaces.
+pub const NOW: &str = "now";
 
 /// The day in UTC on which something counts.
 pub fn day_of(time: Timestamp) -> Date {
@@ -65,7 +71,7 @@ pub struct ProxyUsageSpec {
     kind = "PoolUsage",
     namespaced,
     status = "UsageStatus",
-    doc = "What the leases of all namespaces have used on one day, in the pools of this namespace. It is kept for 35 days.",
+    doc = "What the leases of all namespaces have used on one day, in the pools of this namespace. It is kept for 35 days. The object with the name now is in no list, and has the leases that other namespaces hold there.",
     derive = "Default",
     printcolumn(
         name = "Pages",
@@ -92,10 +98,80 @@ pub struct UsageStatus {
     pub total: UsageTotals,
     /// One row for each leasing namespace, pool and site.
     pub rows: Vec<UsageRow>,
-    /// The sites for which this namespace has or wants a lease, or has sent a report in the last ten minutes. Only today's
-    /// `ProxyUsage` has this field, and only if you ask for it by its name, in the path or in a field selector.
+    /// One entry for each leasing namespace, pool and site that has or wants a lease, or has had a report in the last ten minutes.
+    /// Only today's object has this field, and only if you ask for it by its name, in the path or in a field selector.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub activity: Option<Vec<SiteActivity>>,
+    /// The leases of other namespaces that have a proxy of this one, or wait for one. Only the `PoolUsage` with the name `now` has
+    /// this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leases: Option<Vec<PoolLease>>,
+}
+
+/// What the owner of a pool may know of a lease in another namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PoolLease {
+    /// The namespace of the lease.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// `Bound`, or `Pending` while it waits.
+    pub phase: LeasePhase,
+    /// The namespace of the pool.
+    pub pool_namespace: String,
+    /// The pool of its proxy, or the one that it waits for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+    /// The registrable domain that it is for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// The name of its proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
+    /// The host of that proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_host: Option<String>,
+    /// The address that sites see, if it is known.
+    #[serde(rename = "exitIP", skip_serializing_if = "Option::is_none")]
+    pub exit_ip: Option<String>,
+    /// Who holds it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holder: Option<Holder>,
+    /// When it got its proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acquired_at: Option<Time>,
+    /// When it ends unless it is renewed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Time>,
+}
+
+impl From<ProxyLease> for PoolLease {
+    fn from(lease: ProxyLease) -> Self {
+        let namespace = lease.metadata.namespace.unwrap_or_default();
+        let status = lease.status.unwrap_or_default();
+        let (named_namespace, named_pool) = lease
+            .spec
+            .pool_ref
+            .map_or((None, None), |pool| (pool.namespace, Some(pool.name)));
+        Self {
+            name: lease.metadata.name.unwrap_or_default(),
+            phase: status.phase,
+            pool_namespace: named_namespace.unwrap_or_else(|| namespace.clone()),
+            pool: status.pool.filter(|name| !name.is_empty()).or(named_pool),
+            site: lease
+                .spec
+                .target
+                .and_then(|text| target::registrable(&text).ok()),
+            proxy: status.proxy.map(|proxy| proxy.name),
+            proxy_host: status.endpoint.map(|endpoint| endpoint.host),
+            exit_ip: status.exit_ip,
+            holder: status.holder,
+            acquired_at: status.acquired_at,
+            expires_at: status.expires_at,
+            namespace,
+        }
+    }
 }
 
 /// What one namespace has used of one pool for one site.

@@ -170,6 +170,21 @@ impl Session {
         Ok(Listing::of(list.await?))
     }
 
+    /// Lists the objects of a namespace, or of all if it is `None`, and warns of unreadable ones.
+    pub(crate) async fn list_in<K: NamespacedKind>(
+        &self,
+        namespace: Option<&str>,
+        params: &ListParams,
+    ) -> Result<Vec<K>, Error> {
+        let api: Api<RawObject<K>> = match namespace {
+            Some(namespace) => Api::namespaced(self.client.clone(), namespace),
+            None => Api::all(self.client.clone()),
+        };
+        let plural = K::plural(&());
+        let list = self.request_for(&plural, "list", async || api.list(params).await);
+        Ok(Listing::of(list.await?).skip_unreadable())
+    }
+
     /// Gets an object that the user has named. If it is missing, the error names those that exist.
     pub(crate) async fn get<K: NamespacedKind>(&self, name: &str) -> Result<K, Error> {
         self.for_object::<K, _>(name, self.read(name)).await

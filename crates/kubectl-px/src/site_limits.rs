@@ -10,27 +10,19 @@
 mod lease_notes;
 mod review;
 
-use std::collections::BTreeSet;
-
 use crawl_api::conditions::HEALTHY;
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_review::{LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::pace::RateLimit;
 use crawl_api::proxy::Proxy;
-use crawl_api::site::{self, ProxySite};
 use crawl_api::target;
-use crawl_api::usage::ProxyUsage;
-use jiff::Timestamp;
-use kube::api::ListParams;
 use runtime_kit::plural::count_with;
 use runtime_kit::{Clock, SystemClock};
-use serde::Serialize;
 
 use self::lease_notes::read_lease_notes;
 pub(crate) use self::review::{lasting_reasons, summarize_with_review};
-use crate::error::Error;
 use crate::session::Session;
-use crate::summary::{SiteSummary, Sources, State, describe_failing_proxies, today_selector};
+use crate::summary::{Crawl, Objects, SiteSummary, Sources, State, describe_failing_proxies};
 
 /// The remedy for proxies that are in cooldown only because a lease has just given them up for
 /// another exit.
@@ -39,8 +31,8 @@ pub(crate) const JUST_REPLACED_REMEDY: &str = "This is no ban, and ends within t
 /// What limits a lease and its crawl.
 #[derive(Debug, Default)]
 pub(crate) struct SiteLimits {
-    /// It is `None` if the lease has no target.
-    pub(crate) summary: Option<SiteSummary>,
+    /// The crawls of the site through the reviewed proxies, the worst first. There are none if the lease has no target.
+    pub(crate) summaries: Vec<SiteSummary>,
     /// Sentences about proxies, leases, and what could not be read.
     pub(crate) notes: Vec<String>,
     /// The proxies that the lease could get now.
@@ -50,23 +42,16 @@ pub(crate) struct SiteLimits {
     has_real_cooldown: bool,
 }
 
-/// What is known about the limits of a site, in sentences.
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct Explanation {
-    /// The name of the site, and its facts.
-    pub(crate) sites: Vec<(String, Vec<String>)>,
-    /// The verdict comes first.
-    pub(crate) conclusions: Vec<String>,
-}
-
 impl SiteLimits {
-    /// Reads the objects for a lease in the session's namespace. What cannot be read is explained, and is no error.
+    /// Reads the objects for a lease in the session's namespace. `with_others` adds the crawls of
+    /// other namespaces through the same pool. What cannot be read is explained, and is no error.
     pub(crate) async fn read(
         session: &Session,
         lease: &LeaseReviewSpec,
         review: &LeaseReviewStatus,
+        with_others: bool,
     ) -> Self {
-        let mut limits = Self::new(review, None);
+        let mut limits = Self::new(review, Vec::new());
         limits.notes.extend(quote_unhealthy(session, review).await);
         // Without a site there is no crawl to summarise, so the notes are all that can be said.
         let Some(Ok(host)) = lease.target.as_deref().map(target::host) else {
@@ -77,54 +62,70 @@ impl SiteLimits {
         };
         let domain = target::domain_of(&host);
         let now = SystemClock::new().now();
-        let pool_namespace = lease
-            .pool_ref
-            .as_ref()
-            .and_then(|pool| pool.namespace.as_deref());
-        let sites = Box::pin(read_sites(
-            session,
-            pool_namespace,
-            domain,
-            &mut limits.notes,
-        ))
-        .await;
-
-        let usage = Box::pin(read_usage(session, now)).await;
-        let sources = Sources::new(usage.as_deref().unwrap_or_default(), &[], &sites, now);
-        let mut evidence = sources.evidence(&session.namespace, domain, pool_namespace);
-        if let Err(error) = &usage {
-            // Without the usage, a site that shows no leases may still be crawled.
-            if evidence.activity.leases <= 0 {
-                evidence.has_speed = false;
-            }
-            if !error.is_forbidden() {
-                limits
-                    .notes
-                    .push(format!("Today's usage cannot be read: {error}"));
-            }
+        let namespace = session.namespace.as_str();
+        let pool = lease.pool_ref.as_ref();
+        let owner = pool
+            .and_then(|pool| pool.namespace.as_deref())
+            .unwrap_or(namespace);
+        let read = Objects::read(session, Some(namespace), Some(owner), Some(domain), now);
+        let (objects, is_read) = match Box::pin(read).await {
+            Ok(objects) => (objects, true),
+            Err(error) => {
+                let note = format!("Today's usage cannot be read: {error}");
+                limits.notes.push(note);
+                (Objects::default(), false)
+            },
+        };
+        let sources = Sources::new(&objects.leased, &objects.owned, &objects.sites, now);
+        let own = Crawl {
+            namespace,
+            site: domain.to_owned(),
+            pool_namespace: owner,
+            pool: review
+                .fallback_pool
+                .as_deref()
+                .or(pool.map(|pool| &*pool.name)),
+        };
+        let is_asked_for = |crawl: &&Crawl<'_>| {
+            let is_in_pool =
+                pool.is_none_or(|pool| [own.pool, Some(&pool.name)].contains(&crawl.pool));
+            (with_others || crawl.namespace == namespace)
+                && (crawl.site == domain && crawl.pool_namespace == owner && is_in_pool)
+        };
+        let mut crawls: Vec<_> = sources.present_crawls().filter(is_asked_for).collect();
+        if crawls.is_empty() {
+            crawls.push(&own);
         }
-        let closed = evidence
-            .own_status
-            .map_or(&[][..], |status| &status.closed_pools);
-        let summary = summarize_with_review(evidence, &host, review);
+        let mut closed = &[][..];
+        for crawl in crawls {
+            let mut evidence = sources.evidence(crawl);
+            evidence.has_speed &= is_read;
+            // The review knows only what the crawlers of its own namespace have reported.
+            limits.summaries.push(if crawl.namespace == namespace {
+                closed = evidence.own_status.map_or(closed, |it| &it.closed_pools);
+                summarize_with_review(evidence, &host, review)
+            } else {
+                evidence.summary()
+            });
+        }
+        limits.summaries.sort_by_key(|it| (it.level, it.state));
         // Single leases matter only under a ceiling, or in a closed pool.
-        if summary.limited_by == Some(RateLimit::Ceiling) || !closed.is_empty() {
+        if limits.limited_by() == Some(RateLimit::Ceiling) || !closed.is_empty() {
             let notes = Box::pin(read_lease_notes(session, domain, closed, now)).await;
             limits.notes.extend(notes);
         }
-        limits.summary = Some(summary);
         limits
     }
 
     /// Takes from the review what needs no further request. The notes begin with its block pages.
-    pub(crate) fn new(review: &LeaseReviewStatus, summary: Option<SiteSummary>) -> Self {
+    pub(crate) fn new(review: &LeaseReviewStatus, summaries: Vec<SiteSummary>) -> Self {
         let blocks = review.blocks.iter().map(|(name, proxies)| {
             let title = forwarder::describe_block(name).map_or("a block page", |(title, _)| title);
             let proxies = count_with(proxies, "proxy has", "proxies have");
             format!("In the last ten minutes, {proxies} got {title} ({name}).")
         });
         Self {
-            summary,
+            summaries,
             notes: blocks.collect(),
             free: review.free,
             has_real_cooldown: lasting_reasons(review)
@@ -132,21 +133,8 @@ impl SiteLimits {
         }
     }
 
-    pub(crate) fn explain(&self) -> Explanation {
-        let mut explanation = Explanation::default();
-        if let Some(summary) = &self.summary {
-            if !summary.facts.is_empty() {
-                let name = format!("{}/{}", summary.namespace, summary.site);
-                explanation.sites.push((name, summary.facts.clone()));
-            }
-            explanation.conclusions.push(summary.verdict.clone());
-        }
-        explanation.conclusions.extend_from_slice(&self.notes);
-        explanation
-    }
-
     pub(crate) fn limited_by(&self) -> Option<RateLimit> {
-        self.summary.as_ref()?.limited_by
+        self.summaries.first()?.limited_by
     }
 
     /// The remedy that replaces [`Reason::remedy`] where that would be in vain, or would invite bans.
@@ -188,40 +176,8 @@ impl SiteLimits {
     }
 
     fn state(&self) -> Option<State> {
-        self.summary.as_ref().map(|summary| summary.state)
+        self.summaries.first().map(|summary| summary.state)
     }
-}
-
-/// Reads today's usage. It has each site's *activity*, which is what crawlers have reported in the
-/// last minute.
-async fn read_usage(session: &Session, now: Timestamp) -> Result<Vec<ProxyUsage>, Error> {
-    let today = ListParams::default().fields(&today_selector(now));
-    Ok(session.list::<ProxyUsage>(&today).await?.readable)
-}
-
-/// Reads the `ProxySite`s that apply to a lease: that of its own namespace, and that of its pool's.
-/// It adds a note for each one that cannot be read.
-async fn read_sites(
-    session: &Session,
-    pool_namespace: Option<&str>,
-    domain: &str,
-    notes: &mut Vec<String>,
-) -> Vec<ProxySite> {
-    let name = site::name_of(domain);
-    let mut namespaces = BTreeSet::from([session.namespace.as_str()]);
-    namespaces.extend(pool_namespace);
-    let mut sites = Vec::new();
-    for namespace in namespaces {
-        match session
-            .in_namespace(namespace)
-            .find::<ProxySite>(&name)
-            .await
-        {
-            Ok(site) => sites.extend(site),
-            Err(error) => notes.push(describe_unreadable_site(namespace, &name, &error)),
-        }
-    }
-    sites
 }
 
 /// Quotes the condition Healthy of the first unhealthy proxy, or says why it cannot be read. A
@@ -249,22 +205,12 @@ async fn quote_unhealthy(session: &Session, review: &LeaseReviewStatus) -> Optio
     ))
 }
 
-fn describe_unreadable_site(namespace: &str, name: &str, error: &Error) -> String {
-    if error.is_forbidden() {
-        format!(
-            "You may not read ProxySites in namespace {namespace}. If {name} has a ceiling there, more exits may not help."
-        )
-    } else {
-        format!("ProxySite {namespace}/{name} cannot be read: {error}")
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
     use serde_json::{from_value, json};
 
     use super::lease_notes::describe_leases;
-    use super::*;
 
     #[test]
     fn the_largest_share_and_the_sessions_in_a_closed_pool_are_named() {

@@ -9,11 +9,14 @@ mod output;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
+use crawl_api::endpoint::Scheme;
 use crawl_api::lease::PoolRef;
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_review::{LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::pace::RateLimit;
 use crawl_api::proxy::Proxy;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde::Serialize;
 
 use self::output::{Question, render, render_proxies};
 use crate::error::Error;
@@ -35,8 +38,8 @@ pub(crate) struct Why {
     #[command(flatten)]
     pool: PoolFlags,
 
-    /// Explain the proxies with these labels, in any pool or in none. For example geo=eu,tier!=free.
-    #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with_all = ["argument", "pool"])]
+    /// Explain the proxies with these labels, in the pool or else in the namespace. For example geo=eu,tier!=free.
+    #[arg(short = 'l', long, value_name = "SELECTOR")]
     selector: Option<String>,
 
     /// Site that you want to crawl, as a host name or URL.
@@ -67,53 +70,98 @@ impl Why {
     }
 
     async fn review(&self) -> Result<(), Error> {
-        let pool = self.pool.resolve_with(self.argument.as_deref())?;
-        let selector = self
-            .selector
-            .as_deref()
-            .map(parse_selector)
-            .transpose()
-            .map_err(|problem| Error::Usage(format!("--selector: {problem}")))?;
-        let session = self.kube.session().await?;
-        let spec = LeaseReviewSpec {
-            pool_ref: pool.clone(),
-            selector,
-            target: self.target.clone(),
+        let query = Query {
+            pool: self.pool.resolve_with(self.argument.as_deref())?,
+            selector: self.selector.clone(),
+            site: self.target.clone(),
             schemes: self.schemes.iter().copied().map(scheme).collect(),
-            only_limited_sites: None,
+            names_namespace: self.kube.has_namespace(),
         };
-        let status = match session.review(spec.clone()).await {
-            Ok(status) => status,
-            Err(error) => {
-                return Err(Box::pin(explain_refusal(&session, error, pool.as_ref())).await);
-            },
-        };
-        let limits = Box::pin(SiteLimits::read(&session, &spec, &status)).await;
-        let group = pool.map(|pool| {
-            let namespace = pool.namespace.as_deref().unwrap_or(&session.namespace);
-            let reviewed = status.fallback_pool.as_ref().unwrap_or(&pool.name);
-            Scope::group_of(namespace, Some(reviewed))
-        });
-        let question = Question {
-            namespace: &session.namespace,
-            pool: group,
-            selector: self.selector.as_deref(),
-            site: self.target.as_deref(),
-        };
-        print(&render(&status, &limits, &question))?;
-        if Box::pin(may_be_gateway(&session, &status, &limits)).await? {
-            let subject = if question.pool.is_some() {
-                "The pool has"
-            } else {
-                "There is"
-            };
-            print(&format!(
-                "\n{subject} only one proxy, which counts as one exit.\n{GATEWAY_ADVICE}\n"
-            ))?;
-        }
+        query.parsed_selector()?;
+        let session = self.kube.session().await?;
+        let Answer { text, review } = Box::pin(answer(&session, &query)).await?;
         let may_shorten = !self.all && std::io::stdout().is_terminal();
-        print(&format!("\n{}", render_proxies(&status, may_shorten)))
+        print(&format!("{text}\n{}", render_proxies(&review, may_shorten)))
     }
+}
+
+/// The lease that a user asks about.
+#[derive(Debug)]
+pub(crate) struct Query {
+    pub(crate) pool: Option<PoolRef>,
+    /// A label selector, as the user has written it.
+    pub(crate) selector: Option<String>,
+    pub(crate) site: Option<String>,
+    pub(crate) schemes: Vec<Scheme>,
+    /// Whether the user has named the namespace of the lease. If that is not the one of the pool,
+    /// the answer is only about its crawlers.
+    pub(crate) names_namespace: bool,
+}
+
+impl Query {
+    fn parsed_selector(&self) -> Result<Option<LabelSelector>, Error> {
+        let selector = self.selector.as_deref().map(parse_selector).transpose();
+        selector.map_err(|problem| Error::Usage(format!("--selector: {problem}")))
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Answer {
+    /// Everything that the command prints above its table of proxies.
+    pub(crate) text: String,
+    /// It has the verdict for each proxy.
+    pub(crate) review: LeaseReviewStatus,
+}
+
+/// Answers for a lease in the session's namespace.
+pub(crate) async fn answer(session: &Session, query: &Query) -> Result<Answer, Error> {
+    let pool = query.pool.as_ref();
+    let spec = LeaseReviewSpec {
+        pool_ref: query.pool.clone(),
+        selector: query.parsed_selector()?,
+        target: query.site.clone(),
+        schemes: query.schemes.clone(),
+        only_limited_sites: None,
+    };
+    let owner = pool.and_then(|pool| pool.namespace.as_deref());
+    let of_owner = session.in_namespace(owner.unwrap_or(&session.namespace));
+    let mut session = session;
+    let mut reviewed = session.review(spec.clone()).await;
+    // The owner of a pool often has no role in the namespace of the kubeconfig.
+    if !query.names_namespace
+        && reviewed.as_ref().is_err_and(Error::is_forbidden)
+        && let Ok(review) = of_owner.review(spec.clone()).await
+    {
+        (session, reviewed) = (&of_owner, Ok(review));
+    }
+    let review = match reviewed {
+        Ok(review) => review,
+        Err(error) => return Err(Box::pin(explain_refusal(session, error, pool)).await),
+    };
+    let with_others = !query.names_namespace || session.namespace == of_owner.namespace;
+    let limits = Box::pin(SiteLimits::read(session, &spec, &review, with_others)).await;
+    let question = Question {
+        namespace: &session.namespace,
+        pool: pool.map(|pool| {
+            let reviewed = review.fallback_pool.as_ref().unwrap_or(&pool.name);
+            Scope::group_of(&of_owner.namespace, Some(reviewed))
+        }),
+        selector: query.selector.as_deref(),
+        site: query.site.as_deref(),
+    };
+    let mut text = render(&review, &limits, &question);
+    let is_part_of_pool = pool.is_some() && query.selector.is_some();
+    if !is_part_of_pool && Box::pin(may_be_gateway(session, &review, &limits)).await? {
+        let subject = if pool.is_some() {
+            "The pool has"
+        } else {
+            "There is"
+        };
+        text.extend([format!(
+            "\n{subject} only one proxy, which counts as one exit.\n{GATEWAY_ADVICE}\n"
+        )]);
+    }
+    Ok(Answer { text, review })
 }
 
 /// Explains why the server has refused the review. A user may have written the name of a Proxy in
@@ -167,18 +215,23 @@ mod tests {
 
     use super::*;
     use crate::site_limits::summarize_with_review;
-    use crate::summary::Sources;
     use crate::summary::tests::{NOW, site, usage};
+    use crate::summary::{Crawl, Sources};
 
     /// The answer for www.example.com. `activity` alters that of a healthy crawl, and `status` is that of its ProxySite.
     fn answer(review: &Value, activity: &Value, status: &Value) -> String {
         let review = from_value(review.clone()).unwrap();
         let usage = [usage(activity)];
         let sites = [site("n", &json!({}), status)];
-        let evidence = Sources::new(&usage, &[], &sites, NOW).evidence("n", "example.com", None);
+        let evidence = Sources::new(&usage, &[], &sites, NOW).evidence(&Crawl {
+            namespace: "n",
+            site: "example.com".to_owned(),
+            pool_namespace: "fleet",
+            pool: Some("eu"),
+        });
         let limits = SiteLimits::new(
             &review,
-            Some(summarize_with_review(evidence, "www.example.com", &review)),
+            vec![summarize_with_review(evidence, "www.example.com", &review)],
         );
         let question = Question {
             namespace: "n",
@@ -352,9 +405,20 @@ mod tests {
                 selector,
                 site: Some("a.example"),
             };
-            let text = render(&review, &SiteLimits::new(&review, None), &question);
+            let text = render(&review, &SiteLimits::new(&review, Vec::new()), &question);
             assert!(text.contains(words), "{text}");
         }
+    }
+
+    #[test]
+    fn a_pool_that_is_closed_to_the_namespace_is_named_first() {
+        let review = json!({"free": 5, "needsVerb": true});
+        let text = answer(&review, &json!({}), &Value::Null);
+        assert!(
+            text.starts_with("Pool n/eu is not open to namespace n, so"),
+            "{text}"
+        );
+        assert!(text.contains("A lease of yours can get 5 of 5"), "{text}");
     }
 
     #[test]
@@ -371,8 +435,8 @@ mod tests {
         for limit in ["Ceiling", "SiteTotal"] {
             let text = answer(
                 &full("AtCapacity", json!({})),
-                &json!({}),
                 &json!({"limitedBy": limit}),
+                &Value::Null,
             );
             assert!(
                 text.ends_with("More proxies would not make this crawl faster.\n"),

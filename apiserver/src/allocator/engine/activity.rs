@@ -1,12 +1,12 @@
 //! What the crawlers of each namespace are doing at each site now. It is only shown, and decides nothing.
 //!
-//! [`list`] gathers the [`SiteFacts`] of each site, picks one pool to show for it, and adds the numbers of that pool's
-//! proxies and of the requests that [`super::request_counts`] has counted.
+//! [`list`] gathers the [`CrawlFacts`] of each namespace, site and pool, and adds the numbers of that pool's proxies, the
+//! site's limits, and the requests that [`super::request_counts`] has counted.
 //!
 //! Holders report their requests in *batches*. A *bad* exit is one whose latest result for a site was bad. A cooldown
 //! is *lasting* unless it is the few seconds for which an exit is avoided after a lease has asked for another one.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use crawl_api::activity::SiteActivity;
@@ -21,16 +21,22 @@ use crate::allocator::limits::ban_history::BanKind;
 use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown, Parties};
 use crate::allocator::limits::host_records::{LAST_COUNTS_SECONDS, LastFailure};
 use crate::allocator::limits::recent_requests::{Batch, SiteRequests};
+use crate::allocator::limits::sites::SiteKey;
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::denial::NO_CANDIDATES;
+use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::proxy_info::ProxyInfo;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{ProxyFacts, Reason};
 
-/// A namespace, one of its sites, and the last failures there.
-pub(crate) type Activity = (Arc<str>, SiteActivity, LastFailures);
+/// One crawl, and its last failures.
+pub(crate) type Activity = (SiteActivity, LastFailures);
 
-/// A namespace and one of its sites.
-type NamespaceAndSite = (Arc<str>, Arc<str>);
+/// The crawls of each namespace and site, by their pool.
+type Crawls = BTreeMap<(Arc<str>, Arc<str>), BTreeMap<Candidates, CrawlFacts>>;
+
+/// Says whether to list the crawls of the first namespace through the proxies of the second.
+pub(crate) type Filter<'a> = &'a dyn Fn(&str, &str) -> bool;
 
 #[derive(Default)]
 pub(crate) struct LastFailures {
@@ -38,11 +44,11 @@ pub(crate) struct LastFailures {
     pub(crate) of_host: Option<LastFailure>,
 }
 
-/// What is known of one site of one namespace.
+/// What is known of one namespace's crawl of one site through one pool.
 #[derive(Default)]
-struct SiteFacts {
-    /// The number of leases that have a proxy, by pool. The pool of the last report is there even without one.
-    leases: BTreeMap<Candidates, usize>,
+struct CrawlFacts {
+    /// The uids of the leases that have a proxy.
+    leases: Vec<Arc<str>>,
     last_batches: Vec<Batch>,
     /// A lease that waits or was denied.
     wanted: Option<Arc<LeaseRequest>>,
@@ -82,87 +88,154 @@ impl State {
         })
     }
 
-    /// Gathers the sites that have reports, leases or denied leases, by namespace and name. An empty `namespace`
-    /// stands for all.
-    fn find_sites(
-        &mut self,
-        namespace: &str,
-        denied: &[DeniedLease],
-    ) -> BTreeMap<NamespaceAndSite, SiteFacts> {
-        let now = self.now.as_secs_f64();
-        self.recent_requests.forget_old(now);
-        let mut sites = BTreeMap::<_, SiteFacts>::new();
-        let is_wanted =
-            |crawler_namespace: &str| namespace.is_empty() || crawler_namespace == namespace;
-        // The key of a site that is listed. It is `None` in other namespaces, and for leases without a target.
-        let listed_key = |crawler_namespace: &Arc<str>, site: Option<&Arc<str>>| {
-            let site = site?;
-            if !is_wanted(crawler_namespace) || &**site == ALL_TARGETS {
-                return None;
-            }
-            Some((Arc::clone(crawler_namespace), Arc::clone(site)))
-        };
-        // The reports come first, because their 0 would overwrite a count of leases.
-        for (crawler_namespace, site, record) in self.recent_requests.iter() {
-            if let Some(key) = listed_key(crawler_namespace, Some(site)) {
-                let facts = sites.entry(key).or_default();
-                facts.leases.insert(record.pool.clone(), 0);
-            }
-        }
-        for lease in self.leases.iter().filter(|it| !it.releasing) {
-            let Some(key) = listed_key(&lease.key.namespace, lease.target.as_ref()) else {
-                continue;
+    /// The wanted leases that have a proxy, or wait for one.
+    pub(crate) fn present_leases(&self, is_wanted: Filter<'_>) -> Vec<LeaseKey> {
+        let present = self.leases.iter().filter(|lease| {
+            let proxy = lease.proxy.and_then(|id| self.proxies.get(id)?.info());
+            let waiter = || {
+                Some(
+                    self.waiting
+                        .get(&lease.key.uid)?
+                        .request
+                        .candidates
+                        .namespace(),
+                )
             };
-            if let Some(info) = lease.proxy.and_then(|id| self.proxies.get(id)?.info()) {
-                let pool = match &info.pool {
-                    Some(pool) => Candidates::Pool(pool.clone()),
-                    None => Candidates::Namespace(Arc::clone(&info.namespace)),
-                };
-                let facts = sites.entry(key).or_default();
-                *facts.leases.entry(pool).or_default() += 1;
-                let last = self.recent_requests.last_batches.get(&lease.key.uid);
-                facts.last_batches.extend(last.copied().flatten());
-            } else if let Some(waiter) = self.waiting.get(&lease.key.uid) {
-                sites.entry(key).or_default().wanted = Some(Arc::clone(&waiter.request));
-            }
-        }
-        for DeniedLease { request, .. } in denied {
-            if let Some(key) = listed_key(&request.namespace, request.target.as_ref()) {
-                sites.entry(key).or_default().wanted = Some(Arc::clone(request));
-            }
-        }
-        // The failures come last, because they are added only to sites that are listed already.
-        for crawler_namespace in self.host_records.namespaces().filter(|it| is_wanted(it)) {
-            self.add_failures(crawler_namespace, &mut sites);
-        }
-        sites
+            let owner = proxy.map(|info| &*info.namespace).or_else(waiter);
+            !lease.releasing && owner.is_some_and(|owner| is_wanted(&lease.key.namespace, owner))
+        });
+        present.map(|lease| lease.key.clone()).collect()
     }
 
-    /// Gives the sites of a namespace their newest failures.
-    fn add_failures(
+    /// Gathers the crawls that have reports, leases or denied leases.
+    fn find_crawls(&mut self, is_wanted: Filter<'_>, denied: &[DeniedLease]) -> Crawls {
+        let now = self.now.as_secs_f64();
+        self.recent_requests.forget_old(now);
+        let mut crawls = Crawls::new();
+        let mut change = |namespace: &Arc<str>,
+                          site: Option<&Arc<str>>,
+                          pool: Candidates,
+                          edit: &dyn Fn(&mut CrawlFacts)| {
+            if let Some(site) = site.filter(|site| &***site != ALL_TARGETS)
+                && is_wanted(namespace, pool.namespace())
+            {
+                let key = (Arc::clone(namespace), Arc::clone(site));
+                edit(crawls.entry(key).or_default().entry(pool).or_default());
+            }
+        };
+        for (namespace, (site, pool), _) in self.recent_requests.iter() {
+            change(namespace, Some(site), pool.clone(), &|_| {});
+        }
+        let mut wanted: Vec<_> = denied.iter().map(|it| &it.request).collect();
+        for lease in self.leases.iter().filter(|it| !it.releasing) {
+            let uid = &lease.key.uid;
+            if let Some(info) = lease.proxy.and_then(|id| self.proxies.get(id)?.info()) {
+                let site = lease.target.as_ref();
+                change(&lease.key.namespace, site, pool_of(info), &|facts| {
+                    facts.leases.push(Arc::clone(uid));
+                    let last = self.recent_requests.last_batches.get(uid);
+                    facts.last_batches.extend(last.copied().flatten());
+                });
+            } else {
+                wanted.extend(self.waiting.get(uid).map(|waiter| &waiter.request));
+            }
+        }
+        for request in wanted {
+            let pool = match &request.candidates {
+                pool @ Candidates::Pool(_) => pool.clone(),
+                others => Candidates::Namespace(others.namespace().into()),
+            };
+            change(
+                &request.namespace,
+                request.target.as_ref(),
+                pool,
+                &|facts| {
+                    facts.wanted = Some(Arc::clone(request));
+                },
+            );
+        }
+        for ((namespace, site), pools) in &mut crawls {
+            self.keep_present_pools(namespace, site, pools);
+        }
+        let namespaces: BTreeSet<_> = crawls.keys().map(|(it, _)| Arc::clone(it)).collect();
+        for namespace in &namespaces {
+            self.add_failures(namespace, &mut crawls);
+        }
+        crawls
+    }
+
+    /// Drops the pools that a crawl has left, for a fallback pool or over a minute ago, but keeps the one that it has used last.
+    fn keep_present_pools(
         &self,
         namespace: &Arc<str>,
-        sites: &mut BTreeMap<NamespaceAndSite, SiteFacts>,
+        site: &Arc<str>,
+        pools: &mut BTreeMap<Candidates, CrawlFacts>,
     ) {
+        let now = self.now.as_secs_f64();
+        let record = |pool: &Candidates| {
+            let key = (Arc::clone(site), pool.clone());
+            self.recent_requests.get(namespace, &key)
+        };
+        let site_key = SiteKey {
+            namespace: Arc::clone(namespace),
+            domain: Arc::clone(site),
+        };
+        let is_closed = |pool: &Candidates| {
+            matches!(pool, Candidates::Pool(pool)
+                if self.closed_pools.get(&site_key, pool).is_some_and(|it| it.is_closed(now)))
+        };
+        let has_leases = pools.values().any(|facts| !facts.leases.is_empty());
+        let is_present = |pool: &Candidates, facts: &CrawlFacts| {
+            // A lease that names no pool waits for any of those that the others use.
+            let waits =
+                facts.wanted.is_some() && (!has_leases || matches!(pool, Candidates::Pool(_)));
+            let is_running = record(pool).is_some_and(|it| it.is_running(now));
+            !facts.leases.is_empty() || ((waits || is_running) && !is_closed(pool))
+        };
+        if pools.iter().any(|(pool, facts)| is_present(pool, facts)) {
+            pools.retain(|pool, facts| is_present(pool, facts));
+        } else {
+            let last_report = |pool| record(pool).map_or(now, |it| it.last_report);
+            let by_time = |a: &_, b: &_| last_report(*a).total_cmp(&last_report(*b));
+            let last = pools.keys().max_by(by_time).cloned();
+            pools.retain(|pool, _| Some(pool) == last.as_ref());
+        }
+    }
+
+    /// Gives the crawls of a namespace their newest failures. That of a proxy belongs only to the crawl through its pool.
+    fn add_failures(&self, namespace: &Arc<str>, crawls: &mut Crawls) {
         let now = self.now.as_secs_f64();
         for owner in [FailureOwner::Proxy, FailureOwner::Host] {
             for last in self.host_records.failures(namespace, owner, now) {
-                let site = target::domain_of(&last.failure.host);
-                // A page of another host does not end the failure, but shows that the crawl has gone on.
-                let last_page = self
-                    .recent_requests
-                    .get(namespace, site)
-                    .and_then(|it| it.last_page);
-                let is_current = last_page.is_none_or(|at| at < last.at + LAST_COUNTS_SECONDS);
-                if is_current
-                    && let Some(facts) = sites.get_mut(&(Arc::clone(namespace), site.into()))
-                {
+                let site: Arc<str> = target::domain_of(&last.failure.host).into();
+                let proxy = self.proxies.id(&last.proxy_uid);
+                let failed_pool = proxy
+                    .and_then(|id| self.proxies.get(id)?.info())
+                    .map(pool_of);
+                let pools = crawls.get_mut(&(Arc::clone(namespace), Arc::clone(&site)));
+                let pools = pools.into_iter().flat_map(|pools| {
+                    let has_pool = failed_pool
+                        .as_ref()
+                        .is_some_and(|it| pools.contains_key(it));
+                    let only = failed_pool
+                        .as_ref()
+                        .filter(|_| has_pool && owner == FailureOwner::Proxy);
+                    pools
+                        .iter_mut()
+                        .filter(move |(pool, _)| only.is_none_or(|it| it == *pool))
+                });
+                for (pool, facts) in pools {
+                    // A page of another host does not end the failure, but shows that the crawl has gone on.
+                    let key = (Arc::clone(&site), pool.clone());
+                    let record = self.recent_requests.get(namespace, &key);
+                    let last_page = record.and_then(|it| it.last_page);
+                    let is_current = last_page.is_none_or(|at| at < last.at + LAST_COUNTS_SECONDS);
                     let newest = if owner == FailureOwner::Proxy {
                         &mut facts.failures.of_proxy
                     } else {
                         &mut facts.failures.of_host
                     };
-                    if newest.as_ref().is_none_or(|it| it.at < last.at) {
+                    if is_current && newest.as_ref().is_none_or(|it| it.at < last.at) {
                         *newest = Some(last.clone());
                     }
                 }
@@ -175,7 +248,7 @@ impl State {
     fn wait_reason(&mut self, request: &LeaseRequest) -> Option<&'static str> {
         let candidates = self
             .proxies
-            .first_candidates(&request.candidates, PROXIES_PER_LOCK);
+            .first_candidates(&request.selected(), PROXIES_PER_LOCK);
         let lease = self.lease_facts(request);
         let mut counts = BTreeMap::<_, usize>::new();
         for id in candidates {
@@ -192,6 +265,14 @@ impl State {
         }
         let most = counts.into_iter().max_by_key(|(_, proxies)| *proxies);
         Some(most.map_or(NO_CANDIDATES, |(reason, _)| reason.name()))
+    }
+}
+
+/// The pool of a proxy, or its namespace if it has none.
+fn pool_of(proxy: &ProxyInfo) -> Candidates {
+    match &proxy.pool {
+        Some(pool) => Candidates::Pool(pool.clone()),
+        None => Candidates::Namespace(Arc::clone(&proxy.namespace)),
     }
 }
 
@@ -292,57 +373,51 @@ fn show_requests(
     shown.error_statuses = record.error_statuses.recent(now);
 }
 
-/// Lists the activity at each site of a namespace, or of all namespaces if `namespace` is empty. Each pool is read
-/// once, however many sites use it.
+/// Lists the activity of each namespace at each site and in each pool. Each pool is read once for a namespace, however many
+/// sites use it.
 pub(crate) fn list(
     state: &mut impl LockedState,
-    namespace: &str,
+    is_wanted: Filter<'_>,
     denied: &[DeniedLease],
 ) -> Vec<Activity> {
-    let mut pools = HashMap::new();
+    let mut exits_by_pool = HashMap::new();
     let mut all = Vec::new();
-    for ((namespace, site), facts) in state.find_sites(namespace, denied) {
-        state.pause();
-        let mut shown = SiteActivity {
-            site: site.to_string(),
-            leases: number(facts.leases.values().sum()),
-            ..SiteActivity::default()
-        };
-        // A lease that waits or was denied matters only while the site has no lease with a proxy.
-        let wanted = if shown.leases == 0 {
-            facts.wanted
-        } else {
-            None
-        };
-        // The pool to show is the one that such a lease wants, or else the one with most leases.
-        let pool = if let Some(request) = wanted {
-            shown.wait_reason = state.wait_reason(&request).map(Into::into);
-            request.candidates.clone()
-        } else if let Some((busiest, _)) =
-            facts.leases.into_iter().max_by_key(|(_, leases)| *leases)
-        {
-            busiest
-        } else {
-            continue;
-        };
-        pool.namespace().clone_into(&mut shown.pool_namespace);
-        if let Candidates::Pool(pool) = &pool {
-            shown.pool = Some(pool.name.to_string());
+    for ((namespace, site), pools) in state.find_crawls(is_wanted, denied) {
+        for (pool, facts) in pools {
+            state.pause();
+            let now = state.now.as_secs_f64();
+            let owner = pool.namespace();
+            let (limits, limited_by) =
+                (state.sites).limits_of_crawl(&site, &namespace, owner, &facts.leases, now);
+            let mut shown = SiteActivity {
+                namespace: namespace.to_string(),
+                site: site.to_string(),
+                pool_namespace: owner.to_owned(),
+                leases: number(facts.leases.len()),
+                limits,
+                limited_by,
+                ..SiteActivity::default()
+            };
+            if let Candidates::Pool(pool) = &pool {
+                shown.pool = Some(pool.name.to_string());
+            }
+            // A lease that waits or was denied matters only while no lease has a proxy.
+            let wanted = facts.wanted.filter(|_| facts.leases.is_empty());
+            if let Some(request) = &wanted {
+                shown.wait_reason = state.wait_reason(request).map(Into::into);
+            }
+            let candidates = wanted.map_or_else(|| pool.clone(), |it| it.selected());
+            let exits = exits_by_pool
+                .entry((Arc::clone(&namespace), candidates))
+                .or_insert_with_key(|(namespace, pool)| PoolExits::read(state, namespace, pool));
+            let bad_exits = state.proxies.bad_exits().of_site(&namespace, &site);
+            exits.show_proxies(&mut shown, bad_exits);
+            let key = (Arc::clone(&site), pool);
+            if let Some(record) = state.recent_requests.get(&namespace, &key) {
+                show_requests(&mut shown, record, facts.last_batches, now);
+            }
+            all.push((shown, facts.failures));
         }
-        let exits = pools
-            .entry((Arc::clone(&namespace), pool))
-            .or_insert_with_key(|(namespace, pool)| PoolExits::read(state, namespace, pool));
-        let bad_exits = state.proxies.bad_exits().of_site(&namespace, &site);
-        exits.show_proxies(&mut shown, bad_exits);
-        if let Some(record) = state.recent_requests.get(&namespace, &site) {
-            show_requests(
-                &mut shown,
-                record,
-                facts.last_batches,
-                state.now.as_secs_f64(),
-            );
-        }
-        all.push((namespace, shown, facts.failures));
     }
     all
 }

@@ -5,10 +5,12 @@ use crawl_api::lease::denial::IN_COOLDOWN;
 use crawl_api::lease_review::ReviewedProxy;
 
 use super::Allocator;
-use crate::allocator::engine::activity::{self, Activity};
+use crate::allocator::engine::activity::{self, Activity, Filter};
+use crate::allocator::engine::free_slots::{self, FreeSlots};
 use crate::allocator::limits::recent_requests::{Batch, Requests};
-use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::constraints::{Candidates, LeaseConstraints};
 use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::request::LeaseRequest;
 
 impl Allocator {
     /// Counts the requests that a lease has sent since its last batch.
@@ -74,9 +76,19 @@ impl Allocator {
         }
     }
 
-    /// The activity at each site of a namespace, or of all namespaces if `namespace` is empty.
-    pub(crate) fn activity(&self, namespace: &str) -> Vec<Activity> {
+    /// The activity of the wanted crawls.
+    pub(crate) fn activity(&self, is_wanted: Filter<'_>) -> Vec<Activity> {
         let denied = self.0.denied.lock().all(self.0.clock.elapsed());
-        activity::list(&mut self.0.caught_up(), namespace, &denied)
+        activity::list(&mut self.0.caught_up(), is_wanted, &denied)
+    }
+
+    /// The wanted leases that have a proxy, or wait for one.
+    pub(crate) fn present_leases(&self, is_wanted: Filter<'_>) -> Vec<LeaseKey> {
+        self.0.read().present_leases(is_wanted)
+    }
+
+    /// What a lease with these constraints could get now.
+    pub(crate) fn free_slots(&self, constraints: &LeaseConstraints) -> FreeSlots {
+        free_slots::count(&mut self.0.caught_up(), &LeaseRequest::of(constraints))
     }
 }

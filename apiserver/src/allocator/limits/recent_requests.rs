@@ -1,4 +1,4 @@
-//! Measures how fast each namespace crawls each site, for display. Times are seconds of the monotonic clock.
+//! Measures how fast each namespace crawls each site through each pool, for display. Times are seconds of the monotonic clock.
 //!
 //! Holders send their counts in batches, some every second and some only with a renewal. So that a steady crawl gives a steady
 //! figure, each batch is spread over the time since the previous one, and the lease is assumed to go on at that speed until
@@ -18,7 +18,7 @@ const WINDOW: f64 = 60.0;
 const SLICE: f64 = 5.0;
 /// The shortest length of a batch in seconds, which prevents a division by zero.
 const SHORTEST_BATCH: f64 = 0.001;
-/// The most sites of a namespace. When it is reached, the half that has been silent for longest is forgotten.
+/// The most records of a namespace. When it is reached, the half that has been silent for longest is forgotten.
 const MAX_SITES: usize = 5000;
 /// The most statuses or names of block pages that one [`ResponseKinds`] holds.
 const MAX_RESPONSE_KINDS: usize = 3;
@@ -79,19 +79,25 @@ impl Batch {
     }
 }
 
-/// What a namespace has recently reported about a site.
-#[derive(Debug)]
+/// A registrable domain, and the pool through which it is crawled.
+pub(crate) type SiteAndPool = (Arc<str>, Candidates);
+
+/// What a namespace has recently reported about a site, for one pool.
+#[derive(Debug, Default)]
 pub(crate) struct SiteRequests {
-    /// The pool of the last report.
-    pub(crate) pool: Candidates,
     pub(crate) last_page: Option<f64>,
-    last_report: f64,
+    pub(crate) last_report: f64,
     pub(crate) speed: Speed,
     pub(crate) refused_with: ResponseKinds,
     pub(crate) error_statuses: ResponseKinds,
 }
 
 impl SiteRequests {
+    /// Whether a report has come within the time over which the speed is averaged.
+    pub(crate) fn is_running(&self, now: f64) -> bool {
+        now < self.last_report + WINDOW
+    }
+
     pub(crate) fn add(&mut self, batch: Batch) -> Batch {
         if batch.requests.pages > 0.0 {
             self.last_page = Some(batch.end);
@@ -178,8 +184,8 @@ impl Speed {
 
 #[derive(Debug, Default)]
 pub(crate) struct RecentRequests {
-    /// By namespace and registrable domain.
-    sites: HashMap<Arc<str>, HashMap<Arc<str>, SiteRequests>>,
+    /// By namespace.
+    sites: HashMap<Arc<str>, HashMap<SiteAndPool, SiteRequests>>,
     /// The last batch of each lease, by its uid. `None` marks a lease that the server has read from the store, as it does after
     /// a restart, and that has not reported since.
     pub(crate) last_batches: HashMap<Arc<str>, Option<Batch>>,
@@ -203,28 +209,20 @@ impl RecentRequests {
             newest_first.sort_by(|(_, a), (_, b)| b.last_report.total_cmp(&a.last_report));
             sites.extend(newest_first.into_iter().take(MAX_SITES / 2));
         }
-        let record = sites.entry(site.into()).or_insert_with(|| SiteRequests {
-            pool: pool.clone(),
-            last_page: None,
-            last_report: now,
-            speed: Speed::default(),
-            refused_with: ResponseKinds::default(),
-            error_statuses: ResponseKinds::default(),
-        });
-        record.pool = pool;
+        let record = sites.entry((site.into(), pool)).or_default();
         record.last_report = now;
         record
     }
 
-    pub(crate) fn get(&self, namespace: &str, site: &str) -> Option<&SiteRequests> {
-        self.sites.get(namespace)?.get(site)
+    pub(crate) fn get(&self, namespace: &str, key: &SiteAndPool) -> Option<&SiteRequests> {
+        self.sites.get(namespace)?.get(key)
     }
 
-    /// Each record with its namespace and its site.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, &SiteRequests)> {
-        self.sites.iter().flat_map(|(namespace, sites)| {
-            sites.iter().map(move |(site, it)| (namespace, site, it))
-        })
+    /// Each record with its namespace, its site and its pool.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &SiteAndPool, &SiteRequests)> {
+        self.sites
+            .iter()
+            .flat_map(|(namespace, sites)| sites.iter().map(move |(key, it)| (namespace, key, it)))
     }
 
     pub(crate) fn forget_namespace(&mut self, namespace: &str) {
@@ -253,8 +251,10 @@ mod tests {
             recent.site(&"broad".into(), &number.to_string(), pool.clone(), now);
         }
         assert!(recent.iter().count() <= MAX_SITES + 1);
-        assert!(recent.get("broad", "19999").is_some());
-        assert!(recent.get("quiet", "shop.example").is_some());
+        for (namespace, site) in [("broad", "19999"), ("quiet", "shop.example")] {
+            let key = (site.into(), pool.clone());
+            assert!(recent.get(namespace, &key).is_some());
+        }
         recent.forget_old(200.0 + MEMORY_SECONDS);
         assert!(recent.sites.is_empty());
     }

@@ -10,6 +10,7 @@ mod effect;
 mod failure;
 mod fallback;
 mod holder;
+pub(super) mod leasable_pools;
 mod leaving;
 mod meaning;
 mod pace;

@@ -52,16 +52,22 @@ impl LeaseStrategy {
         key: &PoolKey,
         pool: Option<&ProxyPool>,
     ) -> Result<bool, ApiError> {
-        let is_open = match pool {
-            _ if *key.namespace == *ctx.namespace => true,
-            Some(pool) => self.is_open(pool, &ctx.namespace).await?,
-            None => false,
-        };
-        Ok(is_open || ctx.may(&lease_from(key)).await?)
+        Ok(self.is_open(key, pool, &ctx.namespace).await? || ctx.may(&lease_from(key)).await?)
     }
 
-    /// Whether the pool's `allowedNamespaces` include a namespace.
-    async fn is_open(&self, pool: &ProxyPool, namespace: &str) -> Result<bool, ApiError> {
+    /// Whether the pool is in a namespace, or its `allowedNamespaces` include that.
+    pub(super) async fn is_open(
+        &self,
+        key: &PoolKey,
+        pool: Option<&ProxyPool>,
+        namespace: &str,
+    ) -> Result<bool, ApiError> {
+        if *key.namespace == *namespace {
+            return Ok(true);
+        }
+        let Some(pool) = pool else {
+            return Ok(false);
+        };
         let labels = if has_selector(pool) {
             self.lookup.namespace_labels(namespace).await?
         } else {

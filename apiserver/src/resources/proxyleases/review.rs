@@ -25,7 +25,7 @@ use crate::allocator::host_records::MEMORY_SECONDS;
 use crate::allocator::quotas::ExceededQuota;
 use crate::allocator::{Exclusion, ProxyVerdict, describe_reason};
 use crate::objects::cooldown_fields::wall_time;
-use crate::objects::lease::MIN_TTL;
+use crate::objects::lease::{MIN_TTL, fields};
 use crate::objects::site_fields::reported_failure;
 
 /// The most proxies in a response.
@@ -92,6 +92,14 @@ impl ReviewStrategy<LeaseReview> for Review {
             && constraints.pools.first().is_some_and(|own| own != pool)
         {
             status.fallback_pool = Some(pool.name.to_string());
+        }
+        let named = fields::pool(&ctx.namespace, &lease.spec);
+        let reviewed = named.as_ref().zip(status.fallback_pool.as_deref());
+        let reviewed = reviewed.map(|(own, fallback)| own.sibling(fallback));
+        for key in named.iter().chain(&reviewed) {
+            let pool = strategy.cluster.pool(key);
+            let is_open = strategy.is_open(key, pool.as_deref(), &ctx.namespace);
+            status.needs_verb |= !is_open.await?;
         }
         review.status = Some(status);
         Ok(review)

@@ -1,6 +1,7 @@
 //! Prints the schemas of all kinds as JSON. `make reference` turns them into the pages of docs/reference/kinds.
 
 use crawl_api::cooldown::ProxyCooldown;
+use crawl_api::leasable_pool::LeasablePool;
 use crawl_api::lease::{LeaseRenewal, ProxyLease};
 use crawl_api::lease_admission::LeaseAdmission;
 use crawl_api::lease_credentials::LeaseCredentials;
@@ -36,6 +37,7 @@ fn main() -> Result<(), serde_json::Error> {
         ProxyMetrics::crd(),
         ProxyUsage::crd(),
         PoolUsage::crd(),
+        LeasablePool::crd(),
         LeaseDemand::crd(),
         LeaseReview::crd(),
         LeaseAdmission::crd(),

@@ -1,19 +1,21 @@
-//! `kubectl px lease list`: shows leases with their pool, site and exit.
+//! `kubectl px lease list`: shows leases with their pool, site and exit. The owner of a pool also sees
+//! those that other namespaces have in it.
 
 use std::process::ExitCode;
 
 use clap::builder::NonEmptyStringValueParser;
 use crawl_api::lease::{PoolRef, ProxyLease};
 use crawl_api::target;
+use crawl_api::usage::PoolLease;
+use kube::ResourceExt;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
-use runtime_kit::decode::RawObject;
+use runtime_kit::plural::count;
 use serde_json::json;
 
-use super::{PLURAL, resource_name};
+use super::resource_name;
 use crate::error::Error;
-use crate::listing::Listing;
 use crate::pool_flags::PoolFlags;
+use crate::pool_leases;
 use crate::session::{KubeFlags, Session};
 use crate::table::render_table;
 use crate::terminal::{exit_code, print, print_to_stderr};
@@ -32,11 +34,15 @@ const COLUMNS: [&str; 9] = [
 
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("pool", |pool| {
-    pool.help("Only the leases that ask for this pool, as NAME or NAMESPACE/NAME")
+    pool.help("Only the leases in this pool, as NAME or NAMESPACE/NAME")
 }))]
 pub(crate) struct List {
     #[command(flatten)]
     pool: PoolFlags,
+
+    /// Only the leases on this proxy.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    proxy: Option<String>,
 
     /// Only the leases for this site, as a host name or URL.
     #[arg(long = "site", value_name = "HOST", value_parser = target::registrable)]
@@ -60,9 +66,9 @@ pub(crate) struct List {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum ListOutput {
-    /// proxylease.leases.crawl.example.com/NAME, one per line.
+    /// proxylease.leases.crawl.example.com/NAME, one per line, without the leases of other namespaces.
     Name,
-    /// A List of the objects.
+    /// A List of the objects. Its field otherNamespaces has the leases of other namespaces.
     Json,
 }
 
@@ -74,51 +80,114 @@ impl List {
     async fn show(&self) -> Result<(), Error> {
         let pool = self.pool.resolve()?;
         let session = self.kube.session().await?;
-        let leases = self.read(&session, pool.as_ref()).await?;
-        if leases.is_empty() {
+        let (leases, others) = futures::try_join!(
+            self.read(&session, pool.as_ref()),
+            self.read_others(&session, pool.as_ref())
+        )?;
+        let is_empty = leases.is_empty() && others.as_ref().is_none_or(Vec::is_empty);
+        if is_empty {
             self.explain_absence(&session, pool.as_ref()).await?;
         }
+        let owner = owner_of(pool.as_ref(), &session);
+        let mut rows: Vec<_> = leases.iter().cloned().map(PoolLease::from).collect();
+        // A team that leases only from pools of other namespaces has no tenants to miss.
+        let may_lack_some = rows.is_empty() || rows.iter().any(|it| it.pool_namespace == owner);
+        if others.is_none() && may_lack_some {
+            print_to_stderr(&format!(
+                "Only the leases of namespace {} are shown, because you may not list poolusages in {owner}.",
+                session.namespace
+            ));
+        }
+        let others = others.unwrap_or_default();
         match self.output {
-            None if leases.is_empty() => Ok(()),
-            None => print(&render(&leases, self.all_namespaces)),
-            Some(ListOutput::Name) => leases.iter().try_for_each(|lease| {
-                print(&format!("{}/{}\n", resource_name(), lease.name_any()))
-            }),
+            None if is_empty => Ok(()),
+            None => {
+                let with_namespace = self.all_namespaces || !others.is_empty();
+                rows.extend(others);
+                print(&render(rows, with_namespace))
+            },
+            // A script would take the name of another namespace's lease for one of its own.
+            Some(ListOutput::Name) => {
+                if !others.is_empty() {
+                    let leases = count(others.len(), "lease");
+                    print_to_stderr(&format!("-o name leaves out {leases} of other namespaces."));
+                }
+                let resource = resource_name();
+                let names = leases
+                    .iter()
+                    .map(|it| format!("{resource}/{}\n", it.name_any()));
+                print(&names.collect::<Vec<_>>().concat())
+            },
             Some(ListOutput::Json) => {
-                let list = json!({"apiVersion": "v1", "kind": "List", "items": leases});
+                let mut list = json!({"apiVersion": "v1", "kind": "List", "items": leases});
+                if let Some(fields) = list.as_object_mut().filter(|_| !others.is_empty()) {
+                    fields.insert("otherNamespaces".to_owned(), json!(others));
+                }
                 print(&format!("{list:#}\n"))
             },
         }
     }
 
+    /// Whether `--proxy`, `--site` and `--holder` select a lease.
+    fn selects(&self, lease: &PoolLease) -> bool {
+        let holder = lease.holder.as_ref().map(|holder| &holder.username);
+        let filters = [
+            (&self.proxy, lease.proxy.as_ref()),
+            (&self.domain, lease.site.as_ref()),
+            (&self.holder, holder),
+        ];
+        (filters.into_iter()).all(|(wanted, value)| wanted.is_none() || wanted.as_ref() == value)
+    }
+
+    /// Reads the selected leases of the session's namespace, or of all.
     async fn read(
         &self,
         session: &Session,
         pool: Option<&PoolRef>,
     ) -> Result<Vec<ProxyLease>, Error> {
-        let api: Api<RawObject<ProxyLease>> = if self.all_namespaces {
-            Api::all(session.client.clone())
-        } else {
-            session.api()
-        };
         let params = ListParams {
             field_selector: self.holder.as_deref().map(holder_selector),
             ..ListParams::default()
         };
-        let list = session.request_for(PLURAL, "list", async || api.list(&params).await);
-        let mut leases = Listing::of(list.await?).skip_unreadable();
-        if let Some(pool) = pool {
-            let wanted = full_name(pool, &session.namespace);
+        let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
+        let mut leases = session.list_in::<ProxyLease>(namespace, &params).await?;
+        if pool.is_some() || self.proxy.is_some() || self.domain.is_some() {
             leases.retain(|lease| {
-                let namespace = lease.namespace().unwrap_or_default();
-                let pool_ref = lease.spec.pool_ref.as_ref();
-                pool_ref.is_some_and(|pool| full_name(pool, &namespace) == wanted)
+                let row = PoolLease::from(lease.clone());
+                // A lease in a fallback pool is also one of the pool that it names.
+                let names = [
+                    lease.spec.pool_ref.as_ref().map(|it| &it.name),
+                    row.pool.as_ref(),
+                ];
+                let is_in_pool = pool.is_none_or(|pool| {
+                    row.pool_namespace == owner_of(Some(pool), session)
+                        && names.contains(&Some(&pool.name))
+                });
+                is_in_pool && self.selects(&row)
             });
         }
-        if self.domain.is_some() {
-            leases.retain(|lease| domain_of(lease) == self.domain);
-        }
         Ok(leases)
+    }
+
+    /// Reads the selected leases of other namespaces. It returns `None` if the user may not.
+    async fn read_others(
+        &self,
+        session: &Session,
+        pool: Option<&PoolRef>,
+    ) -> Result<Option<Vec<PoolLease>>, Error> {
+        let owner = owner_of(pool, session);
+        // With a pool of another namespace, the question is what this namespace has in it.
+        if self.all_namespaces || owner != session.namespace {
+            return Ok(Some(Vec::new()));
+        }
+        let mut leases = match pool_leases::of_other_namespaces(session).await {
+            Err(error) if error.is_forbidden() => return Ok(None),
+            leases => leases?,
+        };
+        leases.retain(|lease| {
+            pool.is_none_or(|pool| lease.pool.as_ref() == Some(&pool.name)) && self.selects(lease)
+        });
+        Ok(Some(leases))
     }
 
     /// Says that there are no leases, or fails if the reason is a mistyped pool or namespace.
@@ -136,11 +205,6 @@ impl List {
             session.require_namespace().await?;
             let namespace = &session.namespace;
             print_to_stderr(&format!("No proxyleases found in {namespace} namespace."));
-            if pool.is_some() {
-                print_to_stderr(
-                    "Other namespaces may have leases in this pool. Add -A to see them.",
-                );
-            }
         }
         Ok(())
     }
@@ -156,16 +220,13 @@ fn holder_selector(username: &str) -> String {
     format!("status.holder.username={escaped}")
 }
 
-fn full_name(pool: &PoolRef, default_namespace: &str) -> String {
-    let namespace = pool.namespace.as_deref().unwrap_or(default_namespace);
-    format!("{namespace}/{}", pool.name)
+/// The namespace of the pool, or the session's own.
+fn owner_of<'a>(pool: Option<&'a PoolRef>, session: &'a Session) -> &'a str {
+    let named = pool.and_then(|pool| pool.namespace.as_deref());
+    named.unwrap_or(&session.namespace)
 }
 
-fn domain_of(lease: &ProxyLease) -> Option<String> {
-    target::registrable(lease.spec.target.as_deref()?).ok()
-}
-
-fn render(leases: &[ProxyLease], with_namespace: bool) -> String {
+fn render(leases: Vec<PoolLease>, with_namespace: bool) -> String {
     // The namespace is the first column.
     let skipped_columns = usize::from(!with_namespace);
     let header: Vec<_> = COLUMNS.into_iter().skip(skipped_columns).collect();
@@ -176,29 +237,31 @@ fn render(leases: &[ProxyLease], with_namespace: bool) -> String {
             .map(|cell| cell.unwrap_or_else(|| "<none>".to_owned()))
             .collect()
     };
-    render_table(&header, &leases.iter().map(row).collect::<Vec<_>>())
+    render_table(&header, &leases.into_iter().map(row).collect::<Vec<_>>())
 }
 
 /// The cells of one row, in the order of [`COLUMNS`].
-fn cells(lease: &ProxyLease) -> [Option<String>; COLUMNS.len()] {
-    let status = lease.status.clone().unwrap_or_default();
-    let pool = lease.spec.pool_ref.as_ref();
+fn cells(lease: PoolLease) -> [Option<String>; COLUMNS.len()] {
+    let pool = lease.pool.map(|pool| {
+        if lease.pool_namespace == lease.namespace {
+            pool
+        } else {
+            format!("{}/{pool}", lease.pool_namespace)
+        }
+    });
     [
-        lease.namespace(),
-        Some(lease.name_any()),
-        Some(format!("{:?}", status.phase)),
-        pool.map(|pool| match &pool.namespace {
-            Some(namespace) if pool.namespace != lease.namespace() => full_name(pool, namespace),
-            Some(_) | None => pool.name.clone(),
-        }),
-        domain_of(lease),
-        status.proxy.map(|proxy| proxy.name),
+        Some(lease.namespace),
+        Some(lease.name),
+        Some(format!("{:?}", lease.phase)),
+        pool,
+        lease.site,
+        lease.proxy,
         // If the probes have not found out the exit IP, the proxy's own host stands for it.
-        status
+        lease
             .exit_ip
-            .or_else(|| Some(format!("via:{}", status.endpoint?.host))),
-        status.expires_at.map(|time| time.0.to_string()),
-        status.holder.map(|holder| holder.username),
+            .or_else(|| Some(format!("via:{}", lease.proxy_host?))),
+        lease.expires_at.map(|time| time.0.to_string()),
+        lease.holder.map(|holder| holder.username),
     ]
 }
 
@@ -215,7 +278,8 @@ mod tests {
         ] {
             let status = json!({"phase": "Bound", "endpoint": endpoint, "exitIP": exit});
             let lease = json!({"metadata": {"name": "a"}, "spec": {}, "status": status});
-            let text = render(&[serde_json::from_value(lease).unwrap()], false);
+            let lease: ProxyLease = serde_json::from_value(lease).unwrap();
+            let text = render(vec![lease.into()], false);
             assert!(text.contains(cell), "{text}");
         }
     }

@@ -2,7 +2,7 @@
 //! requests.
 //!
 //! The summary rests on the site's *activity*, which is what crawlers have reported in the last
-//! minute for all its hosts and pools. A review is about one host and one pool or selector.
+//! minute for all its hosts. A review is about one host and one pool or selector.
 
 use crawl_api::activity::SiteActivity;
 use crawl_api::lease::denial::Reason;
@@ -30,7 +30,7 @@ pub(crate) fn lasting_reasons(review: &LeaseReviewStatus) -> impl Iterator<Item 
 }
 
 /// Summarises the crawl of a site for one of its hosts and one pool. The site's activity covers all
-/// hosts and pools, so the review's findings replace it where they are more exact.
+/// hosts, so the review's findings replace it where they are more exact.
 pub(crate) fn summarize_with_review<'a>(
     mut evidence: Evidence<'a>,
     host: &'a str,

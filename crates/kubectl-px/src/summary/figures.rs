@@ -4,7 +4,6 @@
 //! A *limit* is either a ceiling that a user has set, or a rate limit that the server has learned.
 
 use crawl_api::pace::{Rate, RateLimit};
-use crawl_api::site::{LearnedFor, ProxySiteStatus};
 use crawl_api::usage::Money;
 
 use super::{Evidence, Exits, SiteSummary, State, percent};
@@ -32,7 +31,7 @@ impl Evidence<'_> {
             refused_with: activity.refused_with.clone(),
             error_pages_percent: self.error_pages_percent(),
             error_statuses: activity.error_statuses.clone(),
-            limited_by: self.limited_by(),
+            limited_by: activity.limited_by,
             limit: self.describe_limit(),
             exits: self.exits(state),
             leases: activity.leases,
@@ -41,7 +40,7 @@ impl Evidence<'_> {
         }
     }
 
-    /// Describes the limit that is reached, or else the first one that exists.
+    /// Describes the limit that is reached, or else the one that the crawl would reach first.
     fn describe_limit(&self) -> Option<String> {
         let all_limits = [
             RateLimit::Ceiling,
@@ -49,17 +48,21 @@ impl Evidence<'_> {
             RateLimit::SiteTotal,
             RateLimit::SitePerExit,
         ];
-        for limit in self.limited_by().into_iter().chain(all_limits) {
-            if let Some(rate) = self.rate_of(limit) {
-                let scope = if limit.yields_to_more_exits() {
-                    "for each proxy"
-                } else {
-                    "in total"
-                };
-                return Some(format!("{rate}/s {scope}"));
-            }
-        }
-        None
+        let in_total = |(limit, rate): (RateLimit, f64)| match self.activity.working_proxies {
+            _ if !limit.yields_to_more_exits() => rate,
+            0 => f64::MAX,
+            proxies => rate * f64::from(proxies),
+        };
+        let with_rate = |limit| Some((limit, self.rate_of(limit)?));
+        let existing = all_limits.into_iter().filter_map(with_rate);
+        let lowest = existing.min_by(|a, b| in_total(*a).total_cmp(&in_total(*b)));
+        let (limit, rate) = self.activity.limited_by.and_then(with_rate).or(lowest)?;
+        let scope = if limit.yields_to_more_exits() {
+            "for each proxy"
+        } else {
+            "in total"
+        };
+        Some(format!("{rate}/s {scope}"))
     }
 
     /// Counts the proxies of the crawl. Returns `None` if it has none, or if its host is down,
@@ -80,12 +83,6 @@ impl Evidence<'_> {
         })
     }
 
-    fn statuses(&self) -> impl Iterator<Item = &ProxySiteStatus> {
-        self.proxy_sites
-            .iter()
-            .filter_map(|object| object.status.as_ref())
-    }
-
     /// The share of these requests among all. It is `None` without requests.
     pub(super) fn percent(&self, part: Rate) -> Option<f64> {
         let activity = &self.activity;
@@ -101,34 +98,10 @@ impl Evidence<'_> {
         percent(error_pages, pages).filter(|share| *share > 0.0)
     }
 
-    /// The limit that holds the crawl back. If the two `ProxySite`s differ, a limit that more exits
-    /// do not raise decides.
-    pub(super) fn limited_by(&self) -> Option<RateLimit> {
-        let limits = self.statuses().filter_map(|status| status.limited_by);
-        limits.min_by_key(|limit| limit.yields_to_more_exits())
-    }
-
-    /// The requests a second that a limit allows, if it exists. Of two ceilings the lower one
-    /// counts, and of two learned rates that of the crawl's own namespace.
+    /// The requests a second that a limit allows, if it exists. A learned rate is rounded.
     pub(super) fn rate_of(&self, limit: RateLimit) -> Option<f64> {
-        let specs = self.proxy_sites.iter().map(|object| &object.spec);
-        let lowest = |a: Rate, b: Rate| if b < a { b } else { a };
-        if limit == RateLimit::Ceiling {
-            specs
-                .filter_map(|spec| spec.max_requests_per_second)
-                .reduce(lowest)
-                .map(|rate| rate.0)
-        } else if limit == RateLimit::CeilingPerExit {
-            specs
-                .filter_map(|spec| spec.max_requests_per_second_per_exit)
-                .reduce(lowest)
-                .map(|rate| rate.0)
-        } else {
-            let is_total = limit == RateLimit::SiteTotal;
-            self.statuses()
-                .filter(|status| (status.learned_for == Some(LearnedFor::AllExits)) == is_total)
-                .find_map(|status| status.learned_requests_per_second)
-                .map(|rate| short(rate.0))
-        }
+        let Rate(rate) = self.activity.limits.of(limit)?;
+        let is_ceiling = matches!(limit, RateLimit::Ceiling | RateLimit::CeilingPerExit);
+        Some(if is_ceiling { rate } else { short(rate) })
     }
 }

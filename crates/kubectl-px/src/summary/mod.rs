@@ -2,7 +2,7 @@
 //! dashboard show these summaries.
 //!
 //! This file has the types, and [`summarize`] as the entry point. A *crawl* is here all that one
-//! namespace requests from one site. Its summary is made in these steps:
+//! namespace requests from one site through one pool. Its summary is made in these steps:
 //!
 //! 1. `sources` collects the [`Evidence`] from the objects of the lease API.
 //! 2. `state` decides the crawl's [`State`].
@@ -11,6 +11,7 @@
 
 mod facts;
 mod figures;
+mod objects;
 mod sources;
 mod state;
 #[cfg(test)]
@@ -25,7 +26,8 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 pub(crate) use self::facts::{describe_failing_proxies, escaped_ceiling, is_on_trial};
-pub(crate) use self::sources::{Sources, today_selector};
+pub(crate) use self::objects::Objects;
+pub(crate) use self::sources::{Crawl, Sources, today_selector};
 pub(crate) use self::state::{Severity, State};
 use crate::numbers::{rounded, short};
 
@@ -49,7 +51,7 @@ pub(crate) struct Total {
     pub(crate) cost_today: f64,
 }
 
-/// The crawl of one site by one namespace. Speeds and shares are those of the last minute, and `None` if they are unknown.
+/// The crawl of one site by one namespace through one pool. Speeds and shares are those of the last minute, and `None` if they are unknown.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SiteSummary {
@@ -97,6 +99,8 @@ pub(crate) struct Exits {
 #[derive(Debug)]
 pub(crate) struct Evidence<'a> {
     namespace: &'a str,
+    /// The namespace in which the user may read its usage: that of the crawl, or that of its pool.
+    read_in: &'a str,
     /// What crawlers have reported in the last minute, or an estimate of that.
     pub(crate) activity: SiteActivity,
     /// Whether the speeds in `activity` are known.
@@ -114,7 +118,7 @@ pub(crate) struct Evidence<'a> {
     now: Timestamp,
 }
 
-/// Summarises each site that has activity, a `ProxySite` or a cost of today. `leased` has what
+/// Summarises each crawl that has activity, a `ProxySite` or a cost of today. `leased` has what
 /// namespaces have leased, and `owned` what was leased from their pools.
 pub(crate) fn summarize(
     leased: &[ProxyUsage],
@@ -125,8 +129,8 @@ pub(crate) fn summarize(
     let sources = Sources::new(leased, owned, sites, now);
     let mut summaries: Vec<_> = sources
         .crawls()
-        .into_iter()
-        .map(|(namespace, site)| sources.evidence(namespace, site, None).summary())
+        .iter()
+        .map(|crawl| sources.evidence(crawl).summary())
         .collect();
     summaries.sort_by_cached_key(|summary| (summary.level, summary.state, summary.site.clone()));
     Summaries {

@@ -1,17 +1,17 @@
 //! Indexes the objects of the lease API, and collects from them the [`Evidence`] for one crawl.
 //!
-//! The best source is the *activity* in a namespace's `ProxyUsage`, which is what its crawlers have
-//! reported in the last minute. Without that, the speed is estimated from the site's `ProxySite`.
+//! The best source is the *activity* in today's `ProxyUsage` or `PoolUsage`, which is what crawlers
+//! have reported in the last minute. Without that, the speed is estimated from a `ProxySite`.
 //!
-//! A *tenant* is a namespace that leases from the pool of another namespace, the *owner*. The
-//! owner's `ProxySite` counts the requests of its tenants too, and they must not appear twice.
+//! The `ProxySite` of a namespace counts the requests of its own leases, and those of all leases on
+//! its proxies. They must not appear twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crawl_api::activity::SiteActivity;
+use crawl_api::activity::{RateLimits, SiteActivity};
 use crawl_api::pace::Rate;
-use crawl_api::site::{self, ProxySite, ProxySiteStatus};
-use crawl_api::usage::{Money, PoolUsage, ProxyUsage, day_of};
+use crawl_api::site::{self, LearnedFor, ProxySite, ProxySiteStatus};
+use crawl_api::usage::{Money, PoolUsage, ProxyUsage, UsageStatus, day_of};
 use jiff::Timestamp;
 use kube::ResourceExt;
 
@@ -23,18 +23,27 @@ pub(crate) fn today_selector(now: Timestamp) -> String {
     format!("metadata.name={}", day_of(now))
 }
 
-/// The objects from which summaries are made. The maps have a namespace and a site as their key.
+/// What one namespace requests from one site through one pool.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Crawl<'a> {
+    pub(crate) namespace: &'a str,
+    pub(crate) site: String,
+    /// It is empty if the pool is unknown.
+    pub(crate) pool_namespace: &'a str,
+    pub(crate) pool: Option<&'a str>,
+}
+
+/// The objects from which summaries are made.
 pub(crate) struct Sources<'a> {
-    activity: BTreeMap<(&'a str, String), &'a SiteActivity>,
+    /// The activity of each crawl, and the namespace in which it was read.
+    activity: BTreeMap<Crawl<'a>, (&'a SiteActivity, &'a str)>,
+    /// By namespace and site.
     proxy_sites: BTreeMap<(&'a str, String), &'a ProxySite>,
-    costs: BTreeMap<(&'a str, String), Money>,
-    /// The sites with activity, by the namespace of their pool. The `ProxySite` there counts the
-    /// requests of tenants again, so it gets no summary of its own.
-    in_pool_namespaces: BTreeSet<(&'a str, String)>,
+    costs: BTreeMap<Crawl<'a>, Money>,
+    /// The namespace and the site of each `ProxySite` that counts the requests of some activity.
+    measured_sites: BTreeSet<(&'a str, String)>,
     /// Today's cost of all traffic, including that without a site.
     pub(super) total_cost: Money,
-    /// The namespaces whose activity is known.
-    measured_namespaces: BTreeSet<&'a str>,
     now: Timestamp,
 }
 
@@ -55,103 +64,107 @@ impl<'a> Sources<'a> {
             activity: BTreeMap::new(),
             proxy_sites: proxy_sites.collect(),
             costs: BTreeMap::new(),
-            in_pool_namespaces: BTreeSet::new(),
+            measured_sites: BTreeSet::new(),
             total_cost: Money::default(),
-            measured_namespaces: BTreeSet::new(),
             now,
         };
-        for usage in leased {
-            sources.add_activity(usage);
+        // A ProxyUsage comes last, because it also has the failures of a crawl.
+        let of_owners = owned.iter().map(|it| (&it.metadata, &it.status));
+        for (metadata, status) in
+            of_owners.chain(leased.iter().map(|it| (&it.metadata, &it.status)))
+        {
+            if let (Some(namespace), Some(status)) = (&metadata.namespace, status) {
+                sources.add_activity(namespace, status);
+            }
         }
         for (_, row) in rows_since(leased, owned, day_of(now)) {
             sources.total_cost = sources.total_cost.saturating_add(row.total.cost);
             if let Some(site) = row.site.clone() {
-                let cost = sources.costs.entry((&row.namespace, site)).or_default();
+                let crawl = Crawl {
+                    namespace: &row.namespace,
+                    site,
+                    pool_namespace: &row.pool_namespace,
+                    pool: row.pool.as_deref(),
+                };
+                let cost = sources.costs.entry(crawl).or_default();
                 *cost = cost.saturating_add(row.total.cost);
             }
         }
         sources
     }
 
-    /// Indexes the crawls of one namespace, if its usage has any activity.
-    fn add_activity(&mut self, usage: &'a ProxyUsage) {
-        let Some(namespace) = usage.metadata.namespace.as_deref() else {
-            return;
-        };
-        let Some(crawls) = usage
-            .status
-            .as_ref()
-            .and_then(|status| status.activity.as_ref())
-        else {
-            return;
-        };
-        self.measured_namespaces.insert(namespace);
-        for crawl in crawls {
-            self.activity.insert((namespace, crawl.site.clone()), crawl);
-            self.in_pool_namespaces
-                .insert((&crawl.pool_namespace, crawl.site.clone()));
+    fn add_activity(&mut self, read_in: &'a str, usage: &'a UsageStatus) {
+        for activity in usage.activity.iter().flatten() {
+            let crawl = Crawl {
+                namespace: &activity.namespace,
+                site: activity.site.clone(),
+                pool_namespace: &activity.pool_namespace,
+                pool: activity.pool.as_deref(),
+            };
+            self.measured_sites.extend(crawl.proxy_sites());
+            self.activity.insert(crawl, (activity, read_in));
         }
     }
 
-    /// The namespace and the site of each crawl that gets a summary.
-    pub(super) fn crawls(&self) -> BTreeSet<&(&'a str, String)> {
+    /// The crawls that have activity.
+    pub(crate) fn present_crawls(&self) -> impl Iterator<Item = &Crawl<'a>> {
+        self.activity.keys()
+    }
+
+    /// The crawls that have activity or a cost, and one for each `ProxySite` that applies to none of these.
+    pub(super) fn crawls(&self) -> BTreeSet<Crawl<'a>> {
         let mut crawls: BTreeSet<_> = self
+            .present_crawls()
+            .chain(self.costs.keys())
+            .cloned()
+            .collect();
+        let covered: BTreeSet<_> = crawls.iter().flat_map(Crawl::proxy_sites).collect();
+        let others = self
             .proxy_sites
             .keys()
-            .filter(|key| !self.in_pool_namespaces.contains(*key))
-            .collect();
-        crawls.extend(self.activity.keys().chain(self.costs.keys()));
+            .filter(|key| !covered.contains(*key));
+        crawls.extend(others.map(|(namespace, site)| Crawl {
+            namespace,
+            site: site.clone(),
+            pool_namespace: "",
+            pool: None,
+        }));
         crawls
     }
 
-    /// Collects what is known about the crawl of a site by a namespace. `owner` is the namespace of
-    /// the pool, if the caller knows it.
-    pub(crate) fn evidence(
-        &self,
-        namespace: &'a str,
-        site: &str,
-        owner: Option<&'a str>,
-    ) -> Evidence<'a> {
-        let key = (namespace, site.to_owned());
-        let measured = self.activity.get(&key).copied();
-        // If only tenants crawl the site through this namespace's pools, its ProxySite has their
-        // requests and not its own.
-        let is_counted_for_tenant = measured.is_none() && self.in_pool_namespaces.contains(&key);
-        let own_site = if is_counted_for_tenant {
-            None
-        } else {
-            self.proxy_sites.get(&key).copied()
+    /// Collects what is known about a crawl.
+    pub(crate) fn evidence(&self, crawl: &Crawl<'a>) -> Evidence<'a> {
+        let mut keys = Vec::from(crawl.proxy_sites());
+        keys.dedup();
+        let find = |key| self.proxy_sites.get(key).copied();
+        let proxy_sites: Vec<_> = keys.iter().filter_map(find).collect();
+        let measured = self.activity.get(crawl).copied();
+        let own_key = (crawl.namespace, crawl.site.clone());
+        let own_status = find(&own_key).and_then(|object| object.status.as_ref());
+        let limits = limits_in(&proxy_sites, own_status);
+        // The status of the ProxySite may be about another crawl.
+        let own_status =
+            own_status.filter(|_| measured.is_some() || !self.measured_sites.contains(&own_key));
+        let cost = self.costs.get(crawl).copied();
+        let mut activity = SiteActivity {
+            namespace: crawl.namespace.to_owned(),
+            site: crawl.site.clone(),
+            pool_namespace: crawl.pool_namespace.to_owned(),
+            pool: crawl.pool.map(str::to_owned),
+            limits,
+            ..SiteActivity::default()
         };
-        let own_status = own_site.and_then(|object| object.status.as_ref());
-
-        let mut proxy_sites = Vec::from_iter(own_site);
-        let pool_namespace =
-            owner.or_else(|| measured.map(|activity| activity.pool_namespace.as_str()));
-        if let Some(pool_namespace) = pool_namespace
-            && pool_namespace != namespace
-        {
-            proxy_sites.extend(
-                self.proxy_sites
-                    .get(&(pool_namespace, site.to_owned()))
-                    .copied(),
-            );
-        }
-
-        let cost = self.costs.get(&key).copied();
-        let (mut activity, has_speed) = if let Some(measured) = measured {
-            (measured.clone(), true)
-        } else if let Some(status) = own_status {
+        let mut has_speed = true;
+        if let Some((measured, _)) = measured {
+            activity = measured.clone();
+        } else if let Some(status) = own_status.filter(|_| cost.is_none()) {
             // A ProxySite does not tell the speed if all its leases are unpaced.
-            let has_speed = status.leases == 0 || status.leases > status.unpaced_leases;
-            (estimate(status), has_speed)
-        } else {
-            // Without any figures the speed is zero, unless a cost shows a crawl that we cannot see.
-            let has_speed = self.measured_namespaces.contains(namespace) || cost.is_none();
-            (SiteActivity::default(), has_speed)
-        };
-        site.clone_into(&mut activity.site);
+            has_speed = status.leases == 0 || status.leases > status.unpaced_leases;
+            activity = estimate(status, activity);
+        }
         Evidence {
-            namespace,
+            namespace: crawl.namespace,
+            read_in: measured.map_or(crawl.namespace, |(_, read_in)| read_in),
             activity,
             has_speed,
             proxy_sites,
@@ -164,9 +177,31 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// Estimates the activity from a `ProxySite`. That is needed if the crawler's `ProxyUsage` was not
-/// read, as for the crawl of a tenant.
-fn estimate(status: &ProxySiteStatus) -> SiteActivity {
+impl<'a> Crawl<'a> {
+    /// The namespace and the site of the `ProxySite`s that apply: its own, and that of its pool.
+    fn proxy_sites(&self) -> [(&'a str, String); 2] {
+        [self.namespace, self.pool_namespace].map(|namespace| (namespace, self.site.clone()))
+    }
+}
+
+/// The limits of a site that has no activity.
+fn limits_in(sites: &[&ProxySite], own_status: Option<&ProxySiteStatus>) -> RateLimits {
+    let lowest = |ceiling: fn(&ProxySite) -> Option<Rate>| {
+        let ceilings = sites.iter().filter_map(|site| ceiling(site));
+        ceilings.min_by(|a, b| a.0.total_cmp(&b.0))
+    };
+    let learned = own_status.and_then(|status| status.learned_requests_per_second);
+    let is_total = own_status.is_some_and(|it| it.learned_for == Some(LearnedFor::AllExits));
+    RateLimits {
+        ceiling: lowest(|site| site.spec.max_requests_per_second),
+        ceiling_per_exit: lowest(|site| site.spec.max_requests_per_second_per_exit),
+        site_total: learned.filter(|_| is_total),
+        site_per_exit: learned.filter(|_| !is_total),
+    }
+}
+
+/// Estimates the activity from a `ProxySite`, for a user who may not read that of the crawl.
+fn estimate(status: &ProxySiteStatus, known: SiteActivity) -> SiteActivity {
     let rate = status.requests_per_second.0;
     let refused_share = status.refused_percent / 100.0;
     SiteActivity {
@@ -175,6 +210,7 @@ fn estimate(status: &ProxySiteStatus) -> SiteActivity {
         seconds_since_page: (status.successes > 0).then_some(UNKNOWN_SECONDS),
         host_failure: status.failing_hosts.first().cloned(),
         leases: status.leases,
-        ..SiteActivity::default()
+        limited_by: status.limited_by,
+        ..known
     }
 }

@@ -84,7 +84,7 @@ impl State {
             Self::ManyRefusals => "Many refusals",
             Self::Mostly4xx => "Mostly 4xx",
             Self::AtSiteLimit => "Rate limited",
-            Self::AtCeiling => "At your ceiling",
+            Self::AtCeiling => "At the ceiling",
             Self::OnlyTunnels => "Only tunnels",
             Self::Starting => "Starting",
             Self::Healthy => "Healthy",
@@ -236,7 +236,7 @@ impl Evidence<'_> {
 
     /// The state of a crawl that a ceiling or the site's rate limit holds back.
     fn limited_state(&self) -> Option<State> {
-        let limit = self.limited_by()?;
+        let limit = self.activity.limited_by?;
         // More proxies are advised only for a host that has served a page.
         if limit.yields_to_more_exits() && self.activity.seconds_since_page.is_none() {
             return None;

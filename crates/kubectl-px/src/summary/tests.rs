@@ -16,14 +16,13 @@ pub(crate) fn site(namespace: &str, spec: &Value, status: &Value) -> ProxySite {
 /// Today's usage of namespace `n`, in which example.com has cost 0.5. `changes` alter the activity of a healthy crawl, and
 /// null leaves the activity out.
 pub(crate) fn usage(changes: &Value) -> ProxyUsage {
-    let mut activity = json!({"site": "example.com", "poolNamespace": "fleet", "pool": "eu", "pagesPerSecond": 6.5,
+    let mut activity = json!({"namespace": "n", "site": "example.com", "poolNamespace": "fleet", "pool": "eu", "pagesPerSecond": 6.5,
         "secondsSincePage": 1, "leases": 20, "proxies": 20, "workingProxies": 20});
     for (name, value) in changes.as_object().into_iter().flatten() {
         activity[name] = value.clone();
     }
     let total = json!({"pages": 9, "refusals": 0, "errors": 0, "bytes": 9, "cost": "0.5"});
-    let row =
-        |site| json!({"namespace": "n", "poolNamespace": "fleet", "site": site, "total": total});
+    let row = |site| json!({"namespace": "n", "poolNamespace": "fleet", "pool": "eu", "site": site, "total": total});
     let activity = changes.is_object().then_some([activity]);
     let status = json!({"total": total, "rows": [row(Some("example.com")), row(None)], "activity": activity});
     from_value(
@@ -51,9 +50,12 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         let failure = json!({"host": "www.example.com", "answer": "no\u{1b}", "block": block});
         json!({field: failure, "secondsSincePage": seconds_since_page})
     };
-    let learned = |limit, scope| json!({"limitedBy": limit, "learnedRequestsPerSecond": 0.333, "learnedFor": scope});
-    let per_exit = learned("SitePerExit", "EachExit");
-    let total = learned("SiteTotal", "AllExits");
+    let limited = |limit: &str, mut activity: Value| {
+        activity["limitedBy"] = json!(limit);
+        activity["limits"] = json!({"sitePerExit": 0.333, "siteTotal": 0.333});
+        activity
+    };
+    let per_exit = |activity| limited("SitePerExit", activity);
     // The site refuses pool eu, which leases test again from this time on.
     let closed = |next_trial| {
         let pool = json!({"namespace": "fleet", "name": "eu", "cause": "Banned", "nextTrialTime": next_trial});
@@ -73,18 +75,17 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
             "secondsSincePage": null, "bannedProxies": banned_proxies, "leases": leases})
     };
     let none = &Value::Null;
-    let ceiling = json!({"limitedBy": "Ceiling"});
     // Each row has the changes of the activity, the status of the ProxySite, the expected state,
     // and words of the expected verdict.
     #[rustfmt::skip]
     let cases = [
         (json!({}), none, State::Healthy, "is healthy, so there is nothing to do"),
         (json!({"secondsSincePage": 25}), none, State::Healthy, "no page for 25 seconds"),
-        (json!({}), &per_exit, State::AtSiteLimit, "each proxy to 0.33 requests a second, so only more proxies"),
+        (per_exit(json!({})), none, State::AtSiteLimit, "each proxy to 0.33 requests a second, so only more proxies"),
         // 20 proxies would allow 6.7 requests a second, and the crawl uses only two of them.
-        (json!({"leases": 2, "pagesPerSecond": 0.6}), &per_exit, State::AtSiteLimit, "leaves proxies unused"),
-        (json!({"secondsSincePage": null}), &per_exit, State::Starting, "no page yet"),
-        (json!({}), &total, State::AtSiteLimit, "all proxies together to 0.33 requests a second, so more proxies would not"),
+        (per_exit(json!({"leases": 2, "pagesPerSecond": 0.6})), none, State::AtSiteLimit, "leaves proxies unused"),
+        (per_exit(json!({"secondsSincePage": null})), none, State::Starting, "no page yet"),
+        (limited("SiteTotal", json!({})), none, State::AtSiteLimit, "all proxies together to 0.33 requests a second, so more proxies would not"),
         // A reported failure decides the state once no page has come for 15 seconds.
         (failure("hostFailure", Some("aws-waf"), 60), none, State::BlockPages, "(aws-waf): only a browser can help"),
         (failure("hostFailure", Some("new"), 60), none, State::BlockPages, "a block page (new): this plugin does not know"),
@@ -105,11 +106,11 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         (json!({"refusedWith": ["aws-waf"], "pagesPerSecond": 0}), none, State::Idle, "in the last minute"),
         // No lease has a proxy, so the reason for which they wait decides.
         (waits("Unhealthy"), none, State::ProxiesFail, "No proxy for example.com is healthy"),
-        (waits("BudgetSpent"), &per_exit, State::BudgetSpent, "midnight"),
+        (per_exit(waits("BudgetSpent")), none, State::BudgetSpent, "midnight"),
         (waits("AtTargetCapacity"), none, State::NoProxy, "add proxies, or wait"),
         (waits("Cordoned"), none, State::NoProxy, "(cordoned): run kubectl px uncordon"),
         (json!({"refusedWith": ["403"]}), &refusing, State::RefusesAll, "refuses every exit (403)"),
-        (json!({"bannedProxies": 13, "refusedWith": ["403"]}), &per_exit, State::MostlyBanned, "13 of 20 proxies (403)"),
+        (per_exit(json!({"bannedProxies": 13, "refusedWith": ["403"]})), none, State::MostlyBanned, "13 of 20 proxies (403)"),
         (json!({"bannedProxies": 13, "refusedWith": ["aws-waf"]}), none, State::MostlyBanned, "(aws-waf): only a browser"),
         // The trial of the closed pool is ten minutes ahead, and then due now.
         (json!({}), &closed("1970-01-01T00:10:00Z"), State::OnFallback, "uses a fallback pool"),
@@ -117,13 +118,16 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         // Errors or refusals are many above 25% of the requests. The crawl has 6.5 pages a second.
         (json!({"errorsPerSecond": 6.5}), none, State::ManyErrors, "50% of the requests"),
         (json!({"refusalsPerSecond": 6.5, "refusedWith": ["403"]}), none, State::ManyRefusals, "50% of the requests (403)"),
-        (json!({"refusalsPerSecond": 6.5}), &ceiling, State::ManyRefusals, "50% of the requests"),
+        (limited("Ceiling", json!({"refusalsPerSecond": 6.5})), none, State::ManyRefusals, "50% of the requests"),
         (json!({"refusalsPerSecond": 1, "errorsPerSecond": 2}), none, State::Healthy, "healthy"),
+        // A ban or a large share of few requests is no reason to say that there is nothing to do.
+        (json!({"bannedProxies": 1}), none, State::Healthy, "has banned 1 of 20 proxies"),
+        (json!({"pagesPerSecond": 0.02, "refusalsPerSecond": 0.02}), none, State::Healthy, "refused some of the few"),
         // Three errors in a minute count only if no page comes at all.
         (json!({"pagesPerSecond": 0.05, "errorsPerSecond": 0.05}), none, State::Healthy, "healthy"),
         (json!({"pagesPerSecond": 0, "errorsPerSecond": 0.05}), none, State::ManyErrors, "100% of the requests"),
         // Error pages and tunnels are among the 6.5 pages, and decide the state above half of them.
-        (json!({"errorPagesPerSecond": 6.5, "errorStatuses": ["401"]}), &per_exit, State::Mostly4xx, "(401), so check your URLs"),
+        (per_exit(json!({"errorPagesPerSecond": 6.5, "errorStatuses": ["401"]})), none, State::Mostly4xx, "(401), so check your URLs"),
         (json!({"errorPagesPerSecond": 2.6, "errorStatuses": ["418"]}), none, State::Healthy, "40% of the pages of example.com have an error status (418)"),
         (json!({"tunnelsPerSecond": 6.5}), none, State::OnlyTunnels, "nobody sees"),
     ];
@@ -163,10 +167,10 @@ fn the_thresholds_are_those_of_the_crawlers_logs() {
         let activity = json!({"pagesPerSecond": rate("pages"), "errorPagesPerSecond": rate("errorPages"),
             "refusalsPerSecond": rate("refusals") + rate("banned"), "errorsPerSecond": rate("errors"),
             "proxies": number("working") + number("banned"), "bannedProxies": number("banned"),
-            "hostFailure": failure, "secondsSincePage": number("downFor") + state::REPORT_SECONDS});
-        let status = (number("heldBack") > 0).then(|| json!({"limitedBy": "SitePerExit"}));
+            "hostFailure": failure, "secondsSincePage": number("downFor") + state::REPORT_SECONDS,
+            "limitedBy": (number("heldBack") > 0).then_some("SitePerExit")});
         assert_eq!(
-            json!(summary(&activity, &json!(status)).state),
+            json!(summary(&activity, &Value::Null).state),
             case["state"],
             "{case}"
         );
@@ -182,7 +186,9 @@ fn the_ceiling_of_the_owner_applies_and_its_requests_count_once() {
         &status,
     )];
     let all = summarize(
-        &[usage(&json!({"refusalsPerSecond": 0.5}))],
+        &[usage(
+            &json!({"refusalsPerSecond": 0.5, "limitedBy": "Ceiling", "limits": {"ceiling": 7.5, "sitePerExit": 4.4}}),
+        )],
         &[],
         &sites,
         NOW,
@@ -212,7 +218,8 @@ fn an_owner_that_has_crawled_earlier_today_does_not_count_its_tenants_again() {
     status.rows[0].namespace = "fleet".to_owned();
     let status = json!({"limitedBy": "SiteTotal", "leases": 20, "requestsPerSecond": 7});
     let sites = [site("fleet", &json!({}), &status)];
-    let all = summarize(&[usage(&json!({})), earlier], &[], &sites, NOW);
+    let tenant = usage(&json!({"limitedBy": "SiteTotal"}));
+    let all = summarize(&[tenant, earlier], &[], &sites, NOW);
     let states: Vec<_> = all.sites.iter().map(|summary| summary.state).collect();
     assert_eq!(states, [State::AtSiteLimit, State::Idle]);
     assert_eq!(all.total.pages_per_second, Some(6.5));
@@ -229,19 +236,46 @@ fn a_blocked_site_is_a_warning_only_while_a_lease_wants_it() {
 }
 
 #[test]
-fn the_owner_of_a_pool_knows_the_speed_of_a_tenant_only_from_a_proxysite() {
-    // The owner's PoolUsage has the tenant's cost, but no activity.
+fn a_limit_that_is_not_reached_is_the_one_that_the_crawl_would_reach_first() {
+    // The crawl has 20 proxies.
+    for (limits, expected) in [
+        (
+            json!({"ceiling": 50, "sitePerExit": 1}),
+            "1/s for each proxy",
+        ),
+        (json!({"ceiling": 10, "sitePerExit": 1}), "10/s in total"),
+    ] {
+        let found = summary(&json!({"limits": limits}), &Value::Null);
+        assert_eq!(found.limit.as_deref(), Some(expected));
+    }
+}
+
+#[test]
+fn the_owner_of_a_pool_sees_the_crawl_of_a_tenant_once() {
+    let leased = [usage(&json!({"limitedBy": "SitePerExit"}))];
     let owned = json!({"metadata": {"namespace": "fleet"}, "spec": {"day": "1970-01-01"},
-        "status": usage(&Value::Null).status});
+        "status": leased[0].status});
     let owned: [PoolUsage; 1] = [from_value(owned).unwrap()];
-    let unknown = summarize(&[], &owned, &[], NOW).sites.remove(0);
-    assert_eq!(unknown.state, State::Unknown);
-    assert_eq!(unknown.pages_per_second, None);
-    assert_eq!(unknown.cost_today, Some(0.5));
+    // An administrator may read both kinds.
+    for leased in [&[][..], &leased] {
+        let all = summarize(leased, &owned, &[], NOW);
+        let [only] = all.sites.as_slice() else {
+            panic!("{all:?}");
+        };
+        assert_eq!((&*only.namespace, only.state), ("n", State::AtSiteLimit));
+        assert_eq!(
+            (only.pages_per_second, only.cost_today),
+            (Some(6.5), Some(0.5))
+        );
+    }
+}
+
+#[test]
+fn without_any_usage_the_speed_is_that_of_a_proxysite() {
     // 10 requests a second, of which 2% are refused, are 9.8 pages.
     let status = json!({"leases": 2, "requestsPerSecond": 10, "refusedPercent": 2, "successes": 9, "limitedBy": "SitePerExit"});
     let sites = [site("fleet", &json!({}), &status)];
-    let limited = summarize(&[], &owned, &sites, NOW).sites.remove(0);
+    let limited = summarize(&[], &[], &sites, NOW).sites.remove(0);
     assert_eq!(limited.state, State::AtSiteLimit);
     assert_eq!(limited.pages_per_second, Some(9.8));
     assert_eq!(limited.exits, None);

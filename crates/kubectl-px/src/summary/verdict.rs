@@ -89,11 +89,16 @@ impl Evidence<'_> {
             ),
             State::Healthy => self.explain_health(),
             State::Unknown => format!(
-                "The speed of the crawl of {site} is unknown, because only the proxyusages of the crawler's namespace show it, so ask in that namespace as a user who may list them."
+                "The speed of the crawl of {site} is unknown, so ask as a user who may list the proxyusages of its namespace, or the poolusages of its pool's."
             ),
-            State::Idle => format!(
-                "No crawler of namespace {namespace} has reported a request to {site} in the last minute."
-            ),
+            State::Idle => {
+                let pool = activity.pool.as_ref();
+                let pool = pool.map(|pool| format!(" through pool {pool}"));
+                format!(
+                    "No crawler of namespace {namespace} has reported a request to {site}{} in the last minute.",
+                    pool.unwrap_or_default()
+                )
+            },
         };
         single_line(&sentence)
     }
@@ -102,7 +107,7 @@ impl Evidence<'_> {
     pub(super) fn command(&self, state: State) -> Option<String> {
         let activity = &self.activity;
         if matches!(state, State::BudgetSpent | State::OnFallback) {
-            let namespace = shell::word(self.namespace);
+            let namespace = shell::word(self.read_in);
             return Some(format!(
                 "kubectl px top --since 1d --by site,pool -n {namespace}"
             ));
@@ -143,7 +148,7 @@ impl Evidence<'_> {
         format!("{start}{bans}, so crawl it more gently or use other proxies.")
     }
 
-    /// The verdict of a healthy crawl, which still points out a long silence or many error pages.
+    /// The verdict of a healthy crawl, which still points out a long silence, error pages, bans and refusals.
     fn explain_health(&self) -> String {
         let activity = &self.activity;
         let site = &activity.site;
@@ -155,6 +160,15 @@ impl Evidence<'_> {
                 "{}% of the pages of {site} have an error status{}, so read in the crawler's log whether only some proxies get it.",
                 short(percent),
                 in_brackets(&activity.error_statuses)
+            ),
+            _ if activity.banned_proxies > 0 => format!(
+                "The crawl of {site} goes on, but the site has banned {} of {}, so crawl it more gently if further bans follow.",
+                activity.banned_proxies,
+                count(activity.proxies, "proxy")
+            ),
+            _ if self.percent(activity.refusals_per_second) > Some(MANY_FAILED_PERCENT) => format!(
+                "{site} has refused some of the few requests so far{}, so wait two minutes to learn whether that is a rate limit or a ban.",
+                in_brackets(&activity.refused_with)
             ),
             _ => format!("The crawl of {site} is healthy, so there is nothing to do."),
         }
@@ -208,7 +222,7 @@ impl Evidence<'_> {
     fn explain_limit(&self, state: State) -> String {
         let activity = &self.activity;
         let site = &activity.site;
-        let limit = self.limited_by().unwrap_or(RateLimit::SiteTotal);
+        let limit = activity.limited_by.unwrap_or(RateLimit::SiteTotal);
         let rate = self.rate_of(limit);
         let is_per_proxy = limit.yields_to_more_exits();
         let allowed = rate.unwrap_or(0.0) * f64::from(activity.working_proxies);

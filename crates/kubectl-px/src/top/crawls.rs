@@ -1,27 +1,19 @@
-//! The table of crawls in `kubectl px top`, which has a row for each site that a namespace crawls.
+//! The table of crawls in `kubectl px top`, which has a row for each namespace, site and pool.
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
 
 use crawl_api::lease::PoolRef;
-use crawl_api::site::ProxySite;
-use crawl_api::usage::ProxyUsage;
-use k8s_openapi::NamespaceResourceScope;
-use kube::api::ListParams;
-use kube::{Api, Resource};
-use runtime_kit::decode::RawObject;
 use runtime_kit::plural::count;
 use runtime_kit::{Clock, SystemClock};
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::Top;
 use super::output::{Cell, Column, Format, Sheet};
 use crate::error::Error;
-use crate::listing::Listing;
 use crate::numbers::{decimal_number, short};
 use crate::session::Session;
-use crate::summary::{Severity, SiteSummary, State, summarize, today_selector};
+use crate::summary::{Objects, Severity, SiteSummary, State, summarize};
+use crate::terminal::print_to_stderr;
 
 /// The most crawls that plain `top` shows above its table of proxies, and the most verdicts below a table of crawls.
 const MAX_SHOWN: usize = 10;
@@ -34,84 +26,42 @@ impl Top {
         pool: Option<&PoolRef>,
     ) -> Result<Vec<SiteSummary>, Error> {
         let now = SystemClock::new().now();
-        let today = ListParams::default().fields(&today_selector(now));
-        let usage: Vec<ProxyUsage> = self.list(session, &today).await?;
-        let sites = Box::pin(self.read_sites(session, &usage)).await?;
-        let mut crawls = summarize(&usage, &[], &sites, now).sites;
+        let namespace = session.namespace.as_str();
+        let owner = pool
+            .and_then(|pool| pool.namespace.as_deref())
+            .unwrap_or(namespace);
+        let [leasing, owning] = [namespace, owner].map(|it| (!self.all_namespaces).then_some(it));
+        let domain = self.domain.as_deref();
+        let objects = Box::pin(Objects::read(session, leasing, owning, domain, now)).await?;
+        let mut crawls = summarize(&objects.leased, &objects.owned, &objects.sites, now).sites;
+        let is_in_own_pool = |crawl: &SiteSummary| crawl.pool_namespace.as_deref() == Some(owner);
         if !self.all_namespaces {
-            crawls.retain(|crawl| crawl.namespace == session.namespace);
+            crawls.retain(|crawl| crawl.namespace == namespace || is_in_own_pool(crawl));
+            // A team that leases only from pools of other namespaces has no tenants to miss.
+            let is_team = !crawls.is_empty() && !crawls.iter().any(is_in_own_pool);
+            if objects.lacks_tenants && !is_team {
+                print_to_stderr(&format!(
+                    "Only the crawls of namespace {namespace} are shown, because you may not list poolusages in {owner}."
+                ));
+            }
         }
         if let Some(pool) = pool {
-            let owner = pool.namespace.as_ref().unwrap_or(&session.namespace);
-            crawls.retain(|crawl| {
-                crawl.pool_namespace.as_ref() == Some(owner)
-                    && crawl.pool.as_ref() == Some(&pool.name)
-            });
+            crawls.retain(|crawl| is_in_own_pool(crawl) && crawl.pool.as_ref() == Some(&pool.name));
         }
         if let Some(domain) = &self.domain {
             crawls.retain(|crawl| crawl.site == *domain);
         }
         Ok(crawls)
     }
-
-    /// Reads the `ProxySite`s of the session's namespace, and of the namespaces whose pools the
-    /// crawls in `usage` lease from, because those apply too.
-    async fn read_sites(
-        &self,
-        session: &Session,
-        usage: &[ProxyUsage],
-    ) -> Result<Vec<ProxySite>, Error> {
-        let mut namespaces = BTreeSet::from([&session.namespace]);
-        // With -A, one list has them all.
-        if !self.all_namespaces {
-            let crawls = usage
-                .iter()
-                .filter_map(|day| day.status.as_ref()?.activity.as_ref())
-                .flatten();
-            namespaces.extend(crawls.map(|crawl| &crawl.pool_namespace));
-        }
-        let all = ListParams::default();
-        let mut sites = Vec::new();
-        for namespace in namespaces {
-            match self
-                .list::<ProxySite>(&session.in_namespace(namespace), &all)
-                .await
-            {
-                // A crawler need not be allowed to read the ceilings of its pool's owner.
-                Err(error) if error.is_forbidden() && *namespace != session.namespace => {},
-                found => sites.extend(found?),
-            }
-        }
-        Ok(sites)
-    }
-
-    /// Lists a resource in the session's namespace, or in all with `-A`.
-    async fn list<K>(&self, session: &Session, params: &ListParams) -> Result<Vec<K>, Error>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + Debug
-            + DeserializeOwned,
-    {
-        let api: Api<RawObject<K>> = if self.all_namespaces {
-            Api::all(session.client.clone())
-        } else {
-            session.api()
-        };
-        let plural = K::plural(&());
-        let list = session.request_for(&plural, "list", async || api.list(params).await);
-        Ok(Listing::of(list.await?).skip_unreadable())
-    }
 }
 
 /// Renders the table of running crawls, worst first, that plain `top` prints above its table of proxies.
-pub(super) fn render_running(mut crawls: Vec<SiteSummary>) -> String {
+pub(super) fn render_running(mut crawls: Vec<SiteSummary>, namespace: &str) -> String {
     crawls.retain(|crawl| crawl.level != Severity::Idle);
     let more = crawls.split_off(MAX_SHOWN.min(crawls.len())).len();
-    let with_namespace = false;
-    let mut text = render(&crawls, Format::Table, with_namespace);
+    let mut text = render(&crawls, Format::Table, Some(namespace));
     if more > 0 {
-        text.extend([format!("--by crawl shows {}.\n", count(more, "more site"))]);
+        text.extend([format!("--by crawl shows {}.\n", count(more, "more crawl"))]);
     }
     if !text.is_empty() {
         text.push('\n');
@@ -120,14 +70,16 @@ pub(super) fn render_running(mut crawls: Vec<SiteSummary>) -> String {
 }
 
 /// Renders the crawls. Below a table follow the verdicts of those that are not simply healthy or
-/// idle.
-pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: bool) -> String {
+/// idle. A table names namespaces unless all crawls are in `namespace`, and pools if they are several.
+pub(super) fn render(crawls: &[SiteSummary], format: Format, namespace: Option<&str>) -> String {
     if format == Format::Json {
         return format!("{:#}\n", json!(crawls));
     }
     let has_4xx = crawls
         .iter()
         .any(|crawl| crawl.error_pages_percent.is_some());
+    let with_namespace = crawls.iter().any(|it| Some(&*it.namespace) != namespace);
+    let pools: BTreeSet<_> = crawls.iter().filter_map(pool_name).collect();
     let columns = vec![
         Column::new("NAMESPACE", "namespace").in_table_if(with_namespace),
         Column::new("SITE", "site"),
@@ -139,6 +91,7 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: boo
         Column::new("COST-TODAY", "costToday"),
         Column::data_only("verdict"),
         Column::new("4XX", "errorPagesPercent").in_table_if(has_4xx),
+        Column::new("POOL", "pool").in_table_if(pools.len() > 1),
     ];
     let rows = crawls.iter().map(cells).collect();
     let mut text = Sheet { columns, rows }.render(format);
@@ -173,7 +126,16 @@ fn cells(crawl: &SiteSummary) -> Vec<Cell> {
             crawl.describe_error_pages(),
             json!(crawl.error_pages_percent),
         ),
+        cell(pool_name(crawl), json!(pool_name(crawl))),
     ]
+}
+
+fn pool_name(crawl: &SiteSummary) -> Option<String> {
+    Some(format!(
+        "{}/{}",
+        crawl.pool_namespace.as_ref()?,
+        crawl.pool.as_ref()?
+    ))
 }
 
 /// An empty line and the verdicts of the crawls that are worse than healthy, or nothing if there

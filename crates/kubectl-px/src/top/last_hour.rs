@@ -72,12 +72,12 @@ impl Top {
         Ok((sheet(&self.by, &metrics), session))
     }
 
-    /// Prints the table of running crawls. They are those of the user's namespace, even if the pool
-    /// is in another one.
+    /// Prints the table of running crawls. They include those of the user's namespace, even if the
+    /// pool is in another one.
     async fn print_running_crawls(&self, pool: Option<&PoolRef>) -> Result<(), Error> {
         let session = self.kube.session().await?;
         match Box::pin(self.crawls(&session, pool)).await {
-            Ok(crawls) => print(&crawls::render_running(crawls)),
+            Ok(crawls) => print(&crawls::render_running(crawls, &session.namespace)),
             // A role may allow only the table of proxies.
             Err(error) if error.is_forbidden() => Ok(()),
             Err(error) if error.is_outage() || error.is_resource_missing() => Err(error),

@@ -71,7 +71,7 @@ fn remedy_without_pool(reason: Reason, question: &Question<'_>) -> String {
 }
 
 /// The verdict and the figures of a crawl.
-fn render_summary(summary: &SiteSummary) -> String {
+fn render_summary(summary: &SiteSummary, with_namespace: bool) -> String {
     let exits = summary.exits.map(|exits| {
         let Exits {
             total,
@@ -101,6 +101,10 @@ fn render_summary(summary: &SiteSummary) -> String {
         .cost_today
         .map(|cost| format!("{} today", decimal_number(cost)));
     let figures = [
+        (
+            "Crawler",
+            with_namespace.then(|| format!("namespace {}", summary.namespace)),
+        ),
         ("State", Some(format!("{:?}", summary.state))),
         ("Speed", speed),
         ("Refused", summary.describe_refusals()),
@@ -128,7 +132,8 @@ fn render_reasons(
     let excluded: i32 = status.reasons.iter().map(|reason| reason.proxies).sum();
     let free = status.free;
     let total = free + excluded;
-    let mut text = format!("A lease can get {free} of {total} proxies");
+    let whose = if status.needs_verb { " of yours" } else { "" };
+    let mut text = format!("A lease{whose} can get {free} of {total} proxies");
     // Each namespace has its own share and cooldowns, so the answer says which one has asked.
     if question
         .pool
@@ -178,7 +183,11 @@ fn render_reasons(
 fn explain_absence(question: &Question<'_>) -> String {
     let namespace = question.namespace;
     match (&question.pool, question.selector) {
-        (Some(pool), _) => format!(
+        (Some(_), Some(_)) => format!(
+            "No proxy of the pool matches the selector. To see their labels: kubectl px pool list -n {}\n",
+            shell::word(namespace)
+        ),
+        (Some(pool), None) => format!(
             "To find out why the pool has no members: {}\n",
             pool.doctor_command()
         ),
@@ -187,7 +196,8 @@ fn explain_absence(question: &Question<'_>) -> String {
             shell::word(namespace)
         ),
         (None, None) => format!(
-            "Namespace {namespace} has no proxies. For a pool of another namespace, write --pool NAMESPACE/NAME.\n"
+            "Namespace {namespace} has no proxies. Name one of the pools that you may use with --pool: kubectl px pool list -n {}\n",
+            shell::word(namespace)
         ),
     }
 }
@@ -201,7 +211,8 @@ fn explain_bans_without_cooldown(
     let in_cooldown = lasting_reasons(status)
         .find(|(name, _)| *name == Reason::InCooldown.name())
         .map_or(0, |(_, proxies)| proxies);
-    if summary.exits?.banned <= in_cooldown {
+    // The review has only the cooldowns of the namespace that asks.
+    if summary.exits?.banned <= in_cooldown || summary.namespace != question.namespace {
         return None;
     }
     let namespace = summary
@@ -230,13 +241,30 @@ pub(super) fn render(
         .map(|note| single_line(note) + "\n")
         .collect();
     let reasons = render_reasons(status, limits, question);
-    match &limits.summary {
-        Some(summary) => {
-            let bans = explain_bans_without_cooldown(status, summary, question).unwrap_or_default();
-            format!("{}{notes}\n{reasons}{bans}", render_summary(summary))
-        },
-        None => reasons + &notes,
-    }
+    let access = explain_access(status, question).unwrap_or_default();
+    let summaries = &limits.summaries;
+    let Some(worst) = summaries.first() else {
+        return access + &reasons + &notes;
+    };
+    let with_namespace = summaries
+        .iter()
+        .any(|it| it.namespace != question.namespace);
+    let crawls: Vec<_> = summaries
+        .iter()
+        .map(|it| render_summary(it, with_namespace))
+        .collect();
+    let bans = explain_bans_without_cooldown(status, worst, question).unwrap_or_default();
+    format!("{access}{}{notes}\n{reasons}{bans}", crawls.join("\n"))
+}
+
+/// Says that the answer rests on a permission of the user, which a crawler may lack.
+fn explain_access(status: &LeaseReviewStatus, question: &Question<'_>) -> Option<String> {
+    let pool = question.pool.as_ref().filter(|_| status.needs_verb)?;
+    let namespace = question.namespace;
+    Some(format!(
+        "Pool {pool} is not open to namespace {namespace}, so only users with the verb lease on it get a proxy, and this answer \
+         rests on your own permission.\nTo ask as a crawler, add --as system:serviceaccount:{namespace}:NAME.\n\n"
+    ))
 }
 
 /// The table of proxies. If `may_shorten`, a long one has only the first proxies of each availability.

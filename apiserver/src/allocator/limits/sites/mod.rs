@@ -48,6 +48,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::activity::RateLimits;
 use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate, RateLimit};
 use runtime_kit::tables::shrink_if_sparse;
 
@@ -185,6 +186,20 @@ impl Sites {
         let site = self.by_domain.get(&*domain_key(domain)).into_iter();
         let scopes = site.flat_map(move |site| site.scopes_of(namespace, proxy_namespace));
         scopes.map(|(_, scope)| scope.limits)
+    }
+
+    /// The rates that these limits and the learned ones allow, and the limit that holds back the leases with these `uids`.
+    pub(crate) fn limits_of_crawl(
+        &self,
+        domain: &str,
+        namespace: &str,
+        proxy_namespace: &str,
+        uids: &[Arc<str>],
+        now: f64,
+    ) -> (RateLimits, Option<RateLimit>) {
+        self.site(domain)
+            .map(|site| site.limits_of_crawl(namespace, proxy_namespace, uids, now))
+            .unwrap_or_default()
     }
 
     /// The domains that are blocked or have a ceiling for leases of `namespace` on proxies of `proxy_namespace`.

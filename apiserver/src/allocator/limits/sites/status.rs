@@ -4,14 +4,37 @@
 //! A *scope* is what one namespace has set or learned for the site. It covers the leases of that namespace, and all
 //! leases on its proxies.
 
-use crawl_api::pace::RateLimit;
+use std::sync::Arc;
+
+use crawl_api::activity::RateLimits;
+use crawl_api::pace::{Rate, RateLimit};
 
 use super::holder::Holder;
-use super::scope::SiteState;
+use super::scope::{SiteLimits, SiteState};
 use super::site::Site;
 
 /// A limit for all exits together is reached when the leases use this part of it.
 const REACHED_PART: f64 = 0.7;
+/// Leases are held back if the throttled ones send more than this part of their requests. The logs of the clients have the same
+/// threshold.
+const THROTTLED_PART: f64 = 0.2;
+
+/// The limit that holds these leases back as a whole. Of several, it prefers one that more exits would raise.
+fn throttling_limit<'a>(holders: impl Iterator<Item = &'a Holder>, now: f64) -> Option<RateLimit> {
+    let (mut sent, mut throttled) = (0.0, 0.0);
+    let mut limits = Vec::new();
+    for holder in holders.filter(|it| it.is_reporting(now)) {
+        sent += holder.demand.used;
+        if let Some(limit) = holder.limited_by(now) {
+            throttled += holder.demand.used;
+            limits.push(limit);
+        }
+    }
+    let limit = limits
+        .into_iter()
+        .max_by_key(|it| it.yields_to_more_exits());
+    limit.filter(|_| throttled > THROTTLED_PART * sent)
+}
 
 impl Site {
     /// The status of the site for a namespace, or `None` if that has no scope. Closed pools and failing hosts are not
@@ -23,22 +46,58 @@ impl Site {
         let speed = scope
             .speed
             .per_second(holders().filter_map(|it| it.last_batch), now);
-        let limits = holders().filter_map(|holder| holder.limited_by(now));
         Some(SiteState {
             hosts: scope.host_states(now),
             closed_pools: Vec::new(),
             failing_hosts: Vec::new(),
             present_rate: if is_crawled { speed.pages } else { 0.0 },
             refused_share: scope.recent.refused_share(),
-            // Without a reached limit, the status prefers one that more exits would raise.
             limited_by: self
                 .reached_limit(namespace, now)
-                .or_else(|| limits.max_by_key(|limit| limit.yields_to_more_exits())),
+                .or_else(|| throttling_limit(holders(), now)),
             leases: holders().count(),
             unpaced_leases: holders().filter(|it| it.is_unpaced).count(),
             successes: scope.successes,
             refusals: scope.refusals,
         })
+    }
+
+    /// The limits that apply to leases of `namespace` on proxies of `proxy_namespace`, and the one that holds back the leases with
+    /// these `uids`.
+    pub(super) fn limits_of_crawl(
+        &self,
+        namespace: &str,
+        proxy_namespace: &str,
+        uids: &[Arc<str>],
+        now: f64,
+    ) -> (RateLimits, Option<RateLimit>) {
+        let scopes = || self.scopes_of(namespace, proxy_namespace);
+        let lowest = |ceiling: fn(&SiteLimits) -> Option<f64>| {
+            let ceilings = scopes().filter_map(|(_, scope)| ceiling(&scope.limits));
+            ceilings.reduce(f64::min).map(Rate)
+        };
+        let hosts = self.scopes.get(namespace).map(|it| it.host_states(now));
+        let learned = |is_total: bool| {
+            let learned = hosts.iter().flatten().map(|host| &host.learned);
+            let mut learned = learned.filter(|it| it.is_total == is_total);
+            learned.find_map(|it| it.rate).map(Rate)
+        };
+        let limits = RateLimits {
+            ceiling: lowest(|limits| limits.ceiling),
+            ceiling_per_exit: lowest(|limits| limits.ceiling_per_exit),
+            site_total: learned(true),
+            site_per_exit: learned(false),
+        };
+        if uids.is_empty() {
+            return (limits, None);
+        }
+        // A learned rate binds only the leases of the namespace itself, and not others on its proxies.
+        let reached = scopes().find_map(|(name, _)| {
+            let limit = self.reached_limit(name, now)?;
+            (**name == *namespace || limit == RateLimit::Ceiling).then_some(limit)
+        });
+        let holders = uids.iter().filter_map(|uid| self.holders.get(uid));
+        (limits, reached.or_else(|| throttling_limit(holders, now)))
     }
 
     /// The limit of a scope that its crawlers have reached, and that more exits would not raise.

@@ -113,9 +113,10 @@ async fn a_site_without_a_page_or_a_proxy_is_shown_only_to_its_own_namespace() {
     let sites: Vec<_> = sites.map(|site| fields.map(|name| &site[name])).collect();
     let expected = ["a.example", "b.example"].map(|site| json!([site, "eu", "Unhealthy", 1, 0]));
     assert_eq!(json!(sites), json!(expected));
-    // Another namespace, the pool's usage and a list of all days show nothing.
+    // Another namespace and a list of all days show nothing.
     let others = format!("namespaces/others/proxyusages?{TODAY}");
-    for path in [&others, &format!("poolusages?{TODAY}"), "proxyusages"] {
+    let of_pools = format!("namespaces/others/poolusages?{TODAY}");
+    for path in [&others, &of_pools, "proxyusages"] {
         assert_eq!(list_items(&server, path).await, json!([]), "{path}");
     }
 }
