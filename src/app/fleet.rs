@@ -100,7 +100,7 @@ impl Startup {
             settings(args, cluster_id.clone(), namespace),
         );
         let proxy_context = Arc::new(proxy_context);
-        let mut pool_context = pool::Context::new(
+        let pool_context = pool::Context::new(
             client.clone(),
             proxies.store(),
             leases,
@@ -116,10 +116,8 @@ impl Startup {
         metrics::register_proxy_warnings(registry, proxies.store())?;
         metrics::register_pool_conditions(registry, pools.store())?;
         metrics::register_placements(registry, pools.store(), proxies.store())?;
-        // Both controllers count their replacements in the same metrics.
         let replacements = &proxy_context.replacements;
-        pool_context.replacements = replacements.clone();
-        replacements.register(registry, proxies.store())?;
+        replacements.register(registry, proxies.store(), pools.store())?;
         // From here on, the admin server can answer questions about Proxies and orphans.
         self.cluster.get_or_init(|| Cluster {
             id: cluster_id,

@@ -216,7 +216,8 @@ impl MonitoredProxies {
             entry.report_override.record(url, outcome, now);
         }
         let was_unhealthy = entry.is_unhealthy();
-        let verdict_changed = entry.add_to_history(&probe, &mut self.latency_updates.lock());
+        let before = entry.health();
+        entry.add_to_history(&probe, &mut self.latency_updates.lock());
         entry.plan_skips(outcome, &mut self.pool_failures.lock(), now);
 
         // The proxy is counted with its new health first, because these counts show whether its vendor fails.
@@ -234,8 +235,8 @@ impl MonitoredProxies {
         if correlated_failure.is_none() && entry.is_unhealthy() {
             correlated_failure = users.failure_of_vendor(&entry.proxy);
         }
-        let correlation_changed = entry.history.set_correlated_failure(correlated_failure);
-        if verdict_changed || correlation_changed {
+        entry.history.set_correlated_failure(correlated_failure);
+        if entry.health() != before {
             entry.log_verdict(uid);
         }
     }

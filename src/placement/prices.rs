@@ -22,11 +22,12 @@ pub(crate) fn price_of(pool: &ProxyPool, member: &Proxy) -> Option<Price> {
     if let Some(index) = index_of(pool, member) {
         return price_in(&placements[index]);
     }
-    let recorded = member
-        .annotations()
-        .get(names::ANNOTATION_PRICE_PER_HOUR)
-        .and_then(|text| parse_price(text));
-    recorded.or_else(|| placements.iter().filter_map(price_in).max())
+    recorded_price(member).or_else(|| placements.iter().filter_map(price_in).max())
+}
+
+/// The last price of a member's placement, which its pool keeps in an annotation.
+pub(crate) fn recorded_price(member: &Proxy) -> Option<Price> {
+    parse_price(member.annotations().get(names::ANNOTATION_PRICE_PER_HOUR)?)
 }
 
 pub(crate) fn price_limit(limits: &PoolLimits) -> Option<Price> {

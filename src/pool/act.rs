@@ -1,11 +1,13 @@
 //! Carries out the [`Action`] that was planned for a pool: it creates, changes or deletes members,
-//! and publishes an event about that. `new_member` builds the Proxy of a new member.
+//! and publishes an event about that. `new_member` builds the Proxy of a new member, and `deletion`
+//! deletes members.
 //!
 //! A member is *surplus* if the pool has shrunk and keeps it only until its leases have ended. A
 //! pool can also take its members from a list of proxies, with one member for each *line*. Writes
 //! are first recorded as *expectations*, so that the next pass (one reconciliation of the pool)
 //! does not repeat a write that the cache does not show yet.
 
+mod deletion;
 mod new_member;
 
 use std::collections::BTreeSet;
@@ -15,10 +17,11 @@ use crawl_api::conditions as c;
 use crawl_api::names;
 use crawl_api::pool::{PoolPlacement, ProxyPool};
 use crawl_api::proxy::Proxy;
+use futures::TryFutureExt;
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{DeleteParams, Patch, Preconditions};
+use kube::api::Patch;
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use proxy_list::ListedEndpoint;
@@ -33,7 +36,7 @@ use super::context::Context;
 use super::error::Error;
 use super::list;
 use super::member::Member;
-use super::plan::{Action, DeletionReason};
+use super::plan::Action;
 use super::template::owner_reference;
 use super::writes::{create_all, write_all};
 
@@ -87,7 +90,13 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
             set_surplus(ctx, pool, &api, &members, SurplusMark::Removed).await
         },
         Action::SetDeadlines(members) => set_deadlines(ctx, pool, &api, &members).await,
-        Action::Delete(reason, members) => delete_all(ctx, pool, &api, reason, &members).await,
+        Action::Delete(reason, members) => {
+            deletion::delete_all(ctx, pool, &api, reason, &members).await
+        },
+        Action::WithdrawCauses(members) => {
+            let write = |member| deletion::write_cause(&api, member, None).map_ok(drop);
+            write_all(ctx, pool, &members, write).await.result
+        },
         Action::Patch(members) => patch_all(ctx, pool, &api, &members).await,
     }
 }
@@ -283,34 +292,6 @@ async fn set_deadlines(
     writes.await.result
 }
 
-async fn delete_all(
-    ctx: &Context,
-    pool: &ProxyPool,
-    api: &Api<Proxy>,
-    reason: DeletionReason,
-    members: &[Member],
-) -> Result<(), Error> {
-    let reason = match reason {
-        DeletionReason::TooMany => "there are more members than replicas",
-        DeletionReason::Idle => "they are surplus and have no leases",
-        DeletionReason::Overdue => "they have been surplus for surplusTimeoutSeconds",
-        DeletionReason::NoCapacity => {
-            "their placement gives them no machine, or was removed or paused"
-        },
-        DeletionReason::FailedBoot => "their machines have never passed a probe",
-        DeletionReason::Outdated => "updated members replace them",
-        DeletionReason::Unlisted => "their lines were removed from the list",
-    };
-    let writes = write_all(ctx, pool, members, |member| delete(ctx, pool, api, member)).await;
-    if let Some(names) = writes.names() {
-        let note = format!("deleted {names}: {reason}");
-        ctx.events
-            .publish_normal(pool, "Delete", c::REASON_MEMBERS_DELETED, note)
-            .await;
-    }
-    writes.result
-}
-
 async fn report_created(ctx: &Context, pool: &ProxyPool, count: usize) {
     if count > 0 {
         let note = format!("created {}", plural::count(count, "member"));
@@ -460,39 +441,4 @@ async fn merge(api: &Api<Proxy>, member: &Member, mut patch: Value) -> Result<()
     })?;
     tracing::info!(member = name, "member changed");
     Ok(())
-}
-
-/// Deletes a member only if it is still as the plan saw it. Meanwhile it may have been paused or leased, and kube-apiserver can
-/// miss a finalizer that is added during the delete.
-async fn delete(
-    ctx: &Context,
-    pool: &ProxyPool,
-    api: &Api<Proxy>,
-    member: &Member,
-) -> Result<(), Error> {
-    let Member { name, uid, .. } = member;
-    ctx.expectations
-        .expect_delete(pool, uid, ctx.clock.elapsed());
-    let same_object = Preconditions {
-        uid: Some(uid.clone()),
-        resource_version: member.version.clone(),
-    };
-    let params = DeleteParams {
-        preconditions: Some(same_object),
-        ..DeleteParams::default()
-    };
-    match api.delete(name, &params).await {
-        Ok(_) => {
-            tracing::info!(member = name, "member deleted");
-            Ok(())
-        },
-        Err(source) if source.class() == ErrorClass::NotFound => Ok(()),
-        Err(source) => {
-            ctx.expectations.cancel(pool, uid);
-            Err(Error::Delete {
-                name: name.clone(),
-                source,
-            })
-        },
-    }
 }

@@ -48,8 +48,6 @@ const LIMIT_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 pub(super) struct BanPlan {
     pub status: BanReplacementStatus,
     pub condition: ConditionUpdate,
-    /// How many replacements begin with this plan.
-    pub newly_chosen: usize,
     /// The members that an earlier reconciliation has chosen, by name. The value says whether the
     /// member may be deleted now, or has to be kept for the moment.
     outdated: HashMap<String, Outdated>,
@@ -151,7 +149,6 @@ pub(super) fn plan_bans(
         // A stop needs the attention of the owner, so it takes the place of any other text.
         condition: describe_stop(pool, &status.sites).unwrap_or(condition),
         outdated: outdated_members(already_chosen, replaceable),
-        newly_chosen,
         status,
     })
 }

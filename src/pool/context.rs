@@ -25,7 +25,6 @@ use super::list::secrets::ParsedLists;
 use crate::brakes::exhaustion::ExhaustedPlacements;
 use crate::health::Engine;
 use crate::lease_api_client::LeaseApi;
-use crate::metrics::Replacements;
 use crate::proxy;
 
 /// The shared state of the pool controller.
@@ -60,8 +59,6 @@ pub struct Context {
     pub(super) shutdown: CancellationToken,
     /// Tries new passwords from a downloaded list. Without it they are used untried.
     pub(super) health: Option<Engine>,
-    /// The metrics that count replacements.
-    pub(crate) replacements: Replacements,
 }
 
 impl Context {
@@ -93,7 +90,6 @@ impl Context {
             pools: None,
             shutdown: CancellationToken::new(),
             health: None,
-            replacements: Replacements::default(),
         }
     }
 

@@ -24,7 +24,9 @@ use super::list::secrets::ListData;
 use super::plan::{self, Action};
 use super::read::Observed;
 use super::state::PoolState;
-use super::{act, banned, cooldown_growth, fallback, harmless_edits, read, replicas, status};
+use super::{
+    act, banned, cooldown_growth, fallback, harmless_edits, history, read, replicas, status,
+};
 
 /// The time until the next pass if this one found an outdated cache. A pass also starts as soon as
 /// the missing change reaches the cache.
@@ -110,8 +112,10 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     let mut observed = observe(ctx, pool, list, now, elapsed);
     unreadable.extend(ctx.unreadable.all());
     *pause = pause_for(observed.proxies.len());
+    let history = history::with_ends_of_members(pool, &observed.proxies);
     if let Some(problem) = unreadable_member(&unreadable, &observed.proxies) {
-        let status = status::with_unreadable_member(pool, &problem, now);
+        let mut status = status::with_unreadable_member(pool, &problem, now);
+        status.history = history;
         write_status(ctx, pool, status).await?;
         return Ok(Next::await_change());
     }
@@ -140,6 +144,9 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         state.lease_counts = ctx.leases.count(pool, &*ctx.clock).await;
         action = plan::plan(&state);
     }
+    if action == Action::Nothing {
+        action = history::withdraw_causes(&state);
+    }
     tracing::debug!(?action, "decided");
     let list_wait = until_next_read_of_list(&observed, &action);
 
@@ -152,14 +159,12 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     // Write the status, even if the action has failed, so that it shows the failure.
     let shown_failure = failure.as_ref().filter(|error| !error.is_outdated_cache());
     let mut status = status::compute_status(pool, &state, shown_failure, now);
-    let newly_chosen = ban_plan.as_ref().map_or(0, |it| it.newly_chosen);
+    status.history = history;
     banned::set_status(&mut status, ban_plan, now);
     if let Some(pools) = &ctx.pools {
         fallback::set_condition(&mut status, pool, pools, now);
     }
     write_status(ctx, pool, status).await?;
-    // The choice of banned members counts only once the status has stored it.
-    ctx.replacements.count_banned(pool, newly_chosen);
     if let Some(failure) = failure {
         return Err(failure);
     }
@@ -278,7 +283,9 @@ async fn run_pass_of_deleted_pool(
     );
     *pause = pause_for(observed.proxies.len());
     let state = PoolState::new(pool, &observed, now);
-    write_status(ctx, pool, status::of_deleted_pool(pool, &state, now)).await?;
+    let mut status = status::of_deleted_pool(pool, &state, now);
+    status.history = history::with_ends_of_members(pool, &observed.proxies);
+    write_status(ctx, pool, status).await?;
     Ok(Next::await_change())
 }
 

@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::history::EndCause;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::{conditions as c, names};
@@ -139,6 +140,8 @@ pub(super) struct Member {
     pub keeps_served_machine: bool,
     /// When its machine was created, if that has passed no probe in time and the member may move.
     pub failed_boot: Option<Timestamp>,
+    /// The cause that the pool has written into it in order to delete it.
+    pub end_cause: Option<EndCause>,
     /// The time until this state changes without an event.
     pub next_change: Option<Duration>,
 }
@@ -197,6 +200,7 @@ impl Member {
         let is_outside =
             placement.is_none() && !pool.spec.placements.is_empty() && proxy.is_managed();
         let observed_generation = proxy.status.as_ref().and_then(|it| it.observed_generation);
+        let end_cause = proxy.annotations().get(names::ANNOTATION_END_CAUSE);
         Self {
             name: proxy.name_any(),
             version: proxy.resource_version(),
@@ -227,6 +231,7 @@ impl Member {
             has_served: may_have_served(proxy),
             keeps_served_machine: keeps_served_machine(proxy),
             failed_boot: failed_boots::failed_since(proxy),
+            end_cause: end_cause.and_then(|name| EndCause::parse(name)),
             next_change,
             uid,
         }

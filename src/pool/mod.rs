@@ -23,6 +23,7 @@ mod deletion_order;
 mod error;
 mod fallback;
 mod harmless_edits;
+mod history;
 mod last_applied;
 mod limits;
 mod member;

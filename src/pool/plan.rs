@@ -62,6 +62,8 @@ pub(super) enum Action {
     /// announced time back.
     SetDeadlines(Vec<(Member, Option<Timestamp>)>),
     Delete(DeletionReason, Vec<Member>),
+    /// Remove the cause of their end from members that the pool has not deleted after all.
+    WithdrawCauses(Vec<Member>),
     /// Write template changes into members. Each has a patch.
     Patch(Vec<Member>),
     /// Count the leases of the members, because the choice depends on them, and plan again.
@@ -85,6 +87,7 @@ impl Action {
             | Self::MarkSurplus(members)
             | Self::Reuse(members)
             | Self::Delete(_, members)
+            | Self::WithdrawCauses(members)
             | Self::Patch(members) => members.len(),
         }
     }

@@ -182,6 +182,7 @@ impl Simulation {
             stock_remedy: None,
             is_booting: *health == Health::Starting,
             failed_boot: None,
+            end_cause: None,
             next_change: None,
         }
     }
@@ -235,6 +236,7 @@ impl Simulation {
             },
             other @ (Action::Patch(_)
             | Action::Adopt(_)
+            | Action::WithdrawCauses(_)
             | Action::CountLeases
             | Action::AwaitLeases
             | Action::CreateListed(_)
@@ -299,6 +301,7 @@ impl Simulation {
             Action::Nothing
             | Action::Patch(_)
             | Action::Adopt(_)
+            | Action::WithdrawCauses(_)
             | Action::CountLeases
             | Action::AwaitLeases
             | Action::CreateListed(_)

@@ -40,10 +40,16 @@ pub(super) struct Writes<'a> {
 impl Writes<'_> {
     /// The written members by name, or their number if they are many; `None` without any.
     pub(super) fn names(&self) -> Option<String> {
-        match self.written.len() {
+        self.names_of(|_| true)
+    }
+
+    /// Like [`Self::names`], for some of the written members.
+    pub(super) fn names_of(&self, is_meant: impl Fn(&Member) -> bool) -> Option<String> {
+        let written: Vec<_> = self.written.iter().filter(|it| is_meant(it)).collect();
+        match written.len() {
             0 => None,
             1..=MAX_NAMES => {
-                let names = self.written.iter().map(|member| member.name.as_str());
+                let names = written.iter().map(|member| member.name.as_str());
                 Some(names.collect::<Vec<_>>().join(", "))
             },
             count => Some(format!("{count} members")),

@@ -28,10 +28,11 @@ use serde_json::{Value, json};
 
 use super::context::Context;
 use super::failure::{Error, ProvisioningFailure};
+use super::machine::Change;
 use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
-use super::{built_in, instance, instance_credentials, object, own_metadata, secrets};
+use super::{built_in, history, instance, instance_credentials, object, own_metadata, secrets};
 use crate::brakes::allowance::Withheld;
 use crate::spec_hash;
 
@@ -48,7 +49,11 @@ pub(super) enum Effect {
         /// The provider's operation that creates it.
         operation: Option<String>,
     },
+    /// The provider has accepted the delete of the instance, which may still exist for a while.
+    DeleteAccepted,
     InstanceGone,
+    /// The finalizer stays until the pool has copied the history, which the status now has.
+    AwaitsPool,
     /// The object may be gone, so no status is written.
     FinalizerRemoved,
 }
@@ -81,6 +86,16 @@ pub(super) struct ActionResult {
 }
 
 impl ActionResult {
+    /// What the action means for the history of the machine.
+    pub(super) fn change(&self) -> Change<'_> {
+        match (&self.effect, self.ending) {
+            (Effect::InstanceFound { instance, .. }, _) => Change::Started(instance),
+            (Effect::InstanceGone, Some(Ending::Refused)) => Change::NeverExisted,
+            (Effect::InstanceGone | Effect::DeleteAccepted, _) => Change::Ended,
+            (Effect::Nothing | Effect::AwaitsPool | Effect::FinalizerRemoved, _) => Change::None,
+        }
+    }
+
     /// The result of a pass that has planned no action, because something could not be read.
     pub(super) fn read_failed(proxy: &Proxy, failure: ProvisioningFailure) -> Self {
         Self {
@@ -120,7 +135,19 @@ pub(super) async fn act(
         failure: None,
         ending: None,
     };
-    let effect = executor.execute(action).await?;
+    let is_only_logged = withheld.is_some() && ctx.settings.dry_run;
+    let mut awaits_pool = false;
+    if !is_only_logged
+        && let Some(written) = Box::pin(history::write_ahead(ctx, proxy, observed, action)).await?
+    {
+        awaits_pool = history::awaits_pool(ctx, &written);
+        executor.resource_version = written.resource_version();
+    }
+    let effect = if awaits_pool {
+        Effect::AwaitsPool
+    } else {
+        executor.execute(action).await?
+    };
     let Executor {
         attempt,
         failure,

@@ -58,6 +58,7 @@ pub struct Context {
     /// The copies of the keys of existing VMs.
     pub(super) vm_keys: VmKeys,
     pub(super) proxies: Store<Proxy>,
+    pools: Store<ProxyPool>,
     /// The limits on creating and replacing instances that several Proxies share.
     pub(super) allowances: Allowances,
     pub(super) providers: Providers,
@@ -98,8 +99,9 @@ impl Context {
             vm_keys: VmKeys::new(client.clone(), &settings.namespace),
             client,
             abandoned,
-            allowances: Allowances::new(proxies.clone(), pools),
+            allowances: Allowances::new(proxies.clone(), pools.clone()),
             proxies,
+            pools,
             providers,
             health,
             leases,
@@ -117,6 +119,16 @@ impl Context {
     pub(super) fn provider_of(&self, proxy: &Proxy) -> Option<&Middleware> {
         let name = proxy.spec.provider.as_deref()?;
         self.providers.get(name).map(AsRef::as_ref)
+    }
+
+    /// The pool that owns a Proxy, unless that is gone or is being deleted.
+    pub(super) fn live_pool_of(&self, proxy: &Proxy) -> Option<Arc<ProxyPool>> {
+        let owner = proxy.pool()?;
+        let name = ObjectRef::new(&owner.name).within(proxy.metadata.namespace.as_deref()?);
+        self.pools.get(&name).filter(|pool| {
+            let metadata = &pool.metadata;
+            metadata.uid.as_ref() == Some(&owner.uid) && metadata.deletion_timestamp.is_none()
+        })
     }
 
     /// Ends the backoff of the Proxies whose calls this provider refused because of its

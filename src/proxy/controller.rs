@@ -8,12 +8,11 @@ mod schedule;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller_kit::post_params;
 use controller_kit::watch::exists;
 use crawl_api::conditions;
 use crawl_api::proxy::{BootState, Proxy, ProxyStatus};
+use kube::ResourceExt;
 use kube::runtime::controller::Action as Next;
-use kube::{Api, ResourceExt};
 use runtime_kit::{Classify, ErrorClass};
 use tracing::Instrument;
 
@@ -26,9 +25,8 @@ use super::probes::update_probes;
 use super::secret_reader::SecretReader;
 use super::state::ProxyState;
 use super::status::{self, Pass};
-use super::{first_probe, instance, last_list, object, own_metadata, read};
+use super::{first_probe, history, instance, last_list, machine, object, own_metadata, read};
 use crate::brakes::failed_creates::CreateFailure;
-use crate::instance_facts;
 
 /// Runs one pass over a Proxy.
 ///
@@ -71,6 +69,9 @@ pub fn error_policy(proxy: Arc<Proxy>, error: &Error, ctx: Arc<Context>) -> Next
 /// Secret is outdated. Usually the watch delivers the change sooner, which also starts a pass.
 const CACHE_RETRY: Duration = Duration::from_secs(1);
 
+/// How often a deleted member looks into the cache to see whether its pool has copied its history.
+const POOL_RETRY: Duration = Duration::from_millis(250);
+
 /// The number of failed passes in a row at which the log gets a warning.
 const FAILURES_UNTIL_WARNING: u32 = 3;
 
@@ -91,6 +92,9 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     if let Some(wait) = Box::pin(last_list::guard_existing_vm(ctx, proxy)).await? {
         return Ok(Next::requeue(wait));
     }
+    if history::awaits_pool(ctx, proxy) {
+        return Ok(Next::requeue(POOL_RETRY));
+    }
     let now = ctx.clock.now();
     let mut secrets = SecretReader::new(ctx, proxy);
     let mut observed = read::read(ctx, proxy, &mut secrets, now).await;
@@ -109,6 +113,9 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         }
         Box::pin(act::act(ctx, proxy, &observed, state, action)).await?
     };
+    if matches!(outcome.effect, Effect::AwaitsPool) {
+        return Ok(Next::requeue(POOL_RETRY));
+    }
     let uid = proxy.uid().unwrap_or_default();
     observed.is_monitored = ctx.health.verdict(&uid).is_some();
     tracing::debug!(action = ?outcome.action, "decided");
@@ -129,9 +136,10 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         // The next pass follows at once, and writes the first status.
         return Ok(next);
     }
-    // A failure of an earlier pass is shown too, because its status write may have been refused.
+    // The backoff has the failure of this pass, or of an earlier one whose status write may have
+    // been refused.
     let backoff = ctx.in_memory.backoff(proxy, ctx.clock.elapsed());
-    let earlier_failure = backoff.map(|(_, failure)| failure);
+    let shown_failure = backoff.map(|(_, failure)| failure);
     let providers = ctx.providers.names().collect::<Vec<_>>().join(", ");
     let pass = Pass {
         proxy,
@@ -140,16 +148,20 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         withheld: outcome.withheld.as_ref(),
         effect: &outcome.effect,
         attempt: outcome.attempt.as_ref(),
-        failure: outcome.failure.as_ref().or(earlier_failure.as_ref()),
+        failure: shown_failure.as_ref().or(outcome.failure.as_ref()),
         providers: &providers,
         now,
     };
     let mut status = status::compute_status(&pass);
     // The first status with the address of a new member is held back until its probes have a result.
     let wait_for_probes = first_probe::hold_back_or_add_verdict(ctx, &pass, &mut status);
+    // A call to the provider may have taken long, and pools rely on the order of ends.
+    let step = (outcome.action, outcome.change());
+    machine::record(&mut status, proxy, &observed, step, ctx.clock.now());
     let has_new_status = proxy.status.as_ref() != Some(&status);
     if has_new_status && wait_for_probes.is_none() {
-        write_status(ctx, proxy, &status, outcome.resource_version).await?;
+        history::write_status(ctx, proxy, &status, outcome.resource_version).await?;
+        publish_events(ctx, proxy, &status).await;
         ctx.in_memory.forget_unpublished(proxy);
     }
 
@@ -198,33 +210,6 @@ fn record_result_of_create(
     if has_passed && proxy.is_unproven() {
         allowances.record_first_probe(proxy);
     }
-}
-
-/// Writes the status, and publishes events for what has changed.
-async fn write_status(
-    ctx: &Context,
-    proxy: &Proxy,
-    status: &ProxyStatus,
-    resource_version: Option<String>,
-) -> Result<(), Error> {
-    let mut changed = proxy.clone();
-    changed.metadata.resource_version = resource_version;
-    changed.metadata.managed_fields = None;
-    changed.status = Some(status.clone());
-    let namespace = proxy.namespace().unwrap_or_default();
-    let proxies: Api<Proxy> = Api::namespaced(ctx.client.clone(), &namespace);
-    let written = proxies
-        .replace_status(&proxy.name_any(), &post_params(), &changed)
-        .await
-        .map_err(Error::Write)?;
-    ctx.states
-        .record_write(proxy, written.resource_version().as_deref());
-    let was_terminating = instance_facts::termination_cause(proxy).is_some();
-    if !was_terminating && let Some(termination) = &status.termination {
-        ctx.replacements.count(proxy, termination.cause);
-    }
-    publish_events(ctx, proxy, status).await;
-    Ok(())
 }
 
 /// Publishes events for the differences between the Proxy and its new status.

@@ -13,6 +13,7 @@
 //! | creates | whether to search for an instance | `set_creates`, `creates` | `creates` |
 //! | unpublished | the first address waits for probes | `record_unpublished`, `forget_unpublished` | `record_unpublished` |
 //! | watched | timeouts start anew after an excuse | `watched_for`, `stop_watching` | `watched_for` |
+//! | pool's history | a deleted member does not wait for it for ever | `waited_for_pool` | `waited_for_pool` |
 //!
 //! In this file, times are monotonic, and `elapsed` is the present time.
 
@@ -48,6 +49,8 @@ struct InMemoryState {
     unpublished: Option<Box<Unpublished>>,
     /// The last delete that the provider has accepted.
     delete: Option<Box<AcceptedDelete>>,
+    /// Since when the deleted member has waited for its pool to copy its history.
+    awaits_pool_since: Option<Duration>,
 }
 
 /// The credentials that the instance was created with.
@@ -232,6 +235,13 @@ impl InMemoryStates {
     /// Starts the time of [`Self::record_not_found`] again, because a create is sent.
     pub(super) fn forget_not_found(&self, proxy: &Proxy) {
         self.edit(proxy, |state| state.not_found = None);
+    }
+
+    /// The time since the first call for this Proxy.
+    pub(super) fn waited_for_pool(&self, proxy: &Proxy, elapsed: Duration) -> Duration {
+        self.edit(proxy, |state| {
+            elapsed.saturating_sub(*state.awaits_pool_since.get_or_insert(elapsed))
+        })
     }
 
     /// Records that the provider has accepted the delete of the instance `id` at the time `at`.

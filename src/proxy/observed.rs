@@ -66,6 +66,8 @@ pub(super) struct Observed {
     /// The line on the instance's console in which cloud-init reports a failure.
     pub cloud_init_error: Option<String>,
     pub drain: Drain,
+    /// It is a member of a pool that is gone, or is being deleted.
+    pub is_pool_deleted: bool,
     /// The result of the probes (whether the proxy is healthy, and why), if the health engine has one.
     pub verdict: Option<HealthVerdict>,
     /// Whether the health engine knows the proxy. After a restart it does not, until the credentials could be read.
@@ -97,6 +99,7 @@ impl Observed {
             gone: None,
             cloud_init_error: None,
             drain: Drain::NotRequested,
+            is_pool_deleted: false,
             verdict: None,
             is_monitored: false,
             probe_target: None,

@@ -53,14 +53,14 @@ pub(super) async fn read(
     now: Timestamp,
 ) -> Observed {
     let drain = read_drain(ctx, proxy, now).await;
-    match Box::pin(read_except_drain(ctx, proxy, secrets, drain.clone(), now)).await {
-        Ok(observed) => observed,
-        Err(failure) => Observed {
-            drain,
-            read_failure: Some(failure),
-            ..Observed::empty(ReconcileMode::BackingOff)
-        },
-    }
+    let result = Box::pin(read_except_drain(ctx, proxy, secrets, drain.clone(), now)).await;
+    let mut observed = result.unwrap_or_else(|failure| Observed {
+        drain,
+        read_failure: Some(failure),
+        ..Observed::empty(ReconcileMode::BackingOff)
+    });
+    observed.is_pool_deleted = proxy.pool().is_some() && ctx.live_pool_of(proxy).is_none();
+    observed
 }
 
 /// Reads everything except the drain. Each step needs the results of those before it:

@@ -127,7 +127,10 @@ impl Builder<'_> {
             attempt::confirm(stored, instance);
         }
         match self.pass.effect {
-            Effect::Nothing | Effect::FinalizerRemoved => {},
+            Effect::Nothing
+            | Effect::DeleteAccepted
+            | Effect::AwaitsPool
+            | Effect::FinalizerRemoved => {},
             Effect::InstanceFound {
                 instance,
                 operation,
@@ -429,7 +432,7 @@ impl Builder<'_> {
 
 #[cfg(test)]
 #[path = "status_tests.rs"]
-mod tests;
+pub(super) mod tests;
 
 #[cfg(test)]
 #[path = "replacement_status_tests.rs"]

@@ -17,13 +17,13 @@ use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict};
 use crate::spec_hash;
 
 /// The second at which every pass of these tests runs.
-pub(super) const NOW: i64 = 1_000;
+pub(in crate::proxy) const NOW: i64 = 1_000;
 
-pub(super) fn at(second: i64) -> Timestamp {
+pub(in crate::proxy) fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
 
-pub(super) fn instance() -> Instance {
+pub(in crate::proxy) fn instance() -> Instance {
     Instance {
         id: "mock://a/1".into(),
         name: "proxy-x".into(),
@@ -54,7 +54,7 @@ pub(super) fn verdict(healthy: bool) -> HealthVerdict {
     }
 }
 
-pub(super) fn new_proxy() -> Proxy {
+pub(in crate::proxy) fn new_proxy() -> Proxy {
     let mut proxy = Proxy::new("p", ProxySpec::managed("local"));
     proxy.metadata.generation = Some(4);
     proxy.metadata.resource_version = Some("77".into());
@@ -79,17 +79,17 @@ pub(super) fn ready_proxy() -> Proxy {
 }
 
 /// A running instance whose probes succeed.
-pub(super) fn seen_healthy() -> Observed {
+pub(in crate::proxy) fn seen_healthy() -> Observed {
     seen_with_probes(Some(true))
 }
 
 /// A running instance whose probes fail.
-pub(super) fn seen_unhealthy() -> Observed {
+pub(in crate::proxy) fn seen_unhealthy() -> Observed {
     seen_with_probes(Some(false))
 }
 
 /// A running instance whose probes have no result yet.
-pub(super) fn seen_unprobed() -> Observed {
+pub(in crate::proxy) fn seen_unprobed() -> Observed {
     seen_with_probes(None)
 }
 
@@ -126,7 +126,7 @@ pub(super) fn status_after(proxy: &Proxy, observed: &Observed, action: Action) -
 }
 
 /// The status after an action that had this effect on the instance, and perhaps this failure.
-pub(super) fn with_effect(
+pub(in crate::proxy) fn with_effect(
     proxy: &Proxy,
     observed: &Observed,
     action: Action,

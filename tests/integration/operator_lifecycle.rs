@@ -212,6 +212,11 @@ async fn a_proxy_can_be_deleted_if_the_cloud_never_accepted_the_credentials() {
     })
     .await;
     assert!(refused.finalizers().is_empty());
+    // The message names the time of the next try.
+    let text = &refused.condition(c::PROVISIONED).unwrap().message;
+    let (_, time) = text.split_once("tries again at ").unwrap();
+    let next_try: jiff::Timestamp = time.parse().unwrap();
+    assert!(next_try > refused.creation_timestamp().unwrap().0, "{text}");
     proxies.delete("p", &DeleteParams::default()).await.unwrap();
     wait_until(&proxies, "p", "the object to be deleted", deleted).await;
     assert_eq!(env.cloud.client.calls().await.unwrap().len(), 0);

@@ -157,7 +157,7 @@ groups:
       runbook_url: docs/operate/runbook.md#proxypasswordoverdue
   - alert: ProxyReplacementChurn
     expr: |
-      (sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause!="SpecChanged"}[1h])) > 3
+      (sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause=~"Preempted|InstanceLost|Stopped|UnhealthyTimedOut|ProvisioningTimedOut|AddressReissued|FailedBoot|NoCapacity|Banned"}[1h])) > 3
         or sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause="Banned"}[1h])) > 2.5)
         > sum by (namespace, pool) (max by (namespace, pool, phase) (proxy_operator_proxies)) / 5
     for: 15m

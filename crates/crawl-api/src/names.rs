@@ -58,6 +58,10 @@ pub const ANNOTATION_SURPLUS_SINCE: &str = "crawl.example.com/surplus-since";
 /// `surplusTimeoutSeconds` have passed.
 pub const ANNOTATION_SURPLUS_DEADLINE: &str = "crawl.example.com/surplus-deadline";
 
+/// Annotation of a Proxy of a pool: why the pool deletes it, such as `MaxAge`. The pool sets it just before the deletion,
+/// and the history of the machine takes its cause from there.
+pub const ANNOTATION_END_CAUSE: &str = "crawl.example.com/end-cause";
+
 /// Annotation of a Secret with generated credentials: the RFC 3339 time of their last rotation. If missing,
 /// they are as old as the Secret.
 pub const ANNOTATION_ROTATED_AT: &str = "crawl.example.com/rotated-at";

@@ -142,13 +142,13 @@ impl Entry {
         }
     }
 
-    /// Adds a probe to the history, and returns whether the verdict has changed. A latency that replaces an earlier one needs
+    /// Adds a probe to the history. A latency that replaces an earlier one needs
     /// room in `latency_updates`, and is counted there.
     pub(super) fn add_to_history(
         &mut self,
         probe: &FinishedProbe,
         latency_updates: &mut LatencyUpdates,
-    ) -> bool {
+    ) {
         let now = probe.ended.monotonic;
         let thresholds = Thresholds {
             updates_latency: latency_updates.has_room(now),
@@ -156,16 +156,22 @@ impl Entry {
         };
         let was_unhealthy = self.is_unhealthy();
         let old_latency = self.history.verdict().latency;
-        let changed =
-            self.history
-                .record(&probe.outcome, probe.url.as_ref(), thresholds, probe.ended);
+        self.history
+            .record(&probe.outcome, probe.url.as_ref(), thresholds, probe.ended);
         self.history.record_bytes(&probe.outcome, probe.bytes);
         let has_replaced_latency =
             old_latency.is_some() && self.history.verdict().latency != old_latency;
         if !was_unhealthy && has_replaced_latency {
             latency_updates.count(now);
         }
-        changed
+    }
+
+    /// The part of the verdict whose change is logged: whether the proxy is healthy, and which
+    /// failure it shares with others.
+    pub(super) fn health(&self) -> (Option<bool>, Option<String>) {
+        let verdict = self.history.verdict();
+        let correlated = verdict.correlated_failure.as_ref();
+        (verdict.healthy, correlated.map(|it| it.reason.clone()))
     }
 
     pub(super) fn log_verdict(&self, uid: &str) {

@@ -166,6 +166,7 @@ impl Cluster {
             | Action::SetDeadlines(_)
             | Action::Patch(_)
             | Action::Adopt(_)
+            | Action::WithdrawCauses(_)
             | Action::CountLeases
             | Action::AwaitLeases => panic!("an action for other pools"),
         }

@@ -24,14 +24,20 @@ impl Executor<'_> {
         let clock = &self.ctx.clock;
         let is_visible = self.observed.instance.is_some();
         let is_sent = in_memory.awaits_deletion(self.proxy, is_visible, clock.elapsed());
-        if is_sent || self.ctx.settings.dry_run {
+        if is_sent {
+            return Effect::DeleteAccepted;
+        }
+        if self.ctx.settings.dry_run {
             return Effect::Nothing;
         }
         // The id comes from the status, because the provider may not show the instance yet.
         let id = object::provider_id(self.proxy);
         if let (Some(id), Some(provider)) = (id, self.ctx.provider_of(self.proxy)) {
             match provider.delete(id).await {
-                Ok(()) => in_memory.record_delete(self.proxy, id, is_visible, clock.elapsed()),
+                Ok(()) => {
+                    in_memory.record_delete(self.proxy, id, is_visible, clock.elapsed());
+                    return Effect::DeleteAccepted;
+                },
                 Err(error) => self.failure = Some(error.into()),
             }
         }

@@ -166,7 +166,16 @@ fn back_off(ctx: &Context, proxy: &Proxy, failure: &ProvisioningFailure) -> Dura
         },
     };
     let until = ctx.clock.elapsed() + delay;
-    ctx.in_memory.start_backoff(proxy, until, failure.clone());
+    let mut failure = failure.clone();
+    // The owner mends this outside the cluster, where the operator does not notice it.
+    let is_refused = matches!(class, ErrorClass::Unauthenticated | ErrorClass::Forbidden);
+    if is_refused
+        && failure.source == Source::Provider
+        && let Ok(time) = ctx.clock.now().checked_add(delay)
+    {
+        failure.message = format!("{message}; the operator tries again at {time:.0}");
+    }
+    ctx.in_memory.start_backoff(proxy, until, failure);
     delay
 }
 

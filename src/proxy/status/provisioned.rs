@@ -7,6 +7,7 @@
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::endpoint::Endpoint;
+use crawl_api::history::EndCause;
 use crawl_api::proxy::{Termination, TerminationCause};
 use providers::{GoneCause, Instance, InstanceState};
 use runtime_kit::ErrorClass;
@@ -16,7 +17,7 @@ use crate::instance_facts;
 use crate::proxy::failure::ProvisioningFailure;
 use crate::proxy::observed::ReconcileMode;
 use crate::proxy::plan::Action;
-use crate::proxy::{cloud_init_errors, instance, object};
+use crate::proxy::{cause, cloud_init_errors, instance, object};
 
 impl Builder<'_> {
     /// Sets the address, the termination, and the condition Provisioned.
@@ -245,14 +246,28 @@ impl Builder<'_> {
     }
 
     fn describe_termination(&self, cause: TerminationCause) -> String {
+        // These causes share their reason with another one, so the message has to name them.
+        let Pass {
+            proxy,
+            observed,
+            action,
+            ..
+        } = *self.pass;
+        if let Some(exact @ (EndCause::Stopped | EndCause::PasswordRotated)) =
+            cause::of_latest_machine(proxy, observed, action)
+        {
+            return format!(
+                "the instance is replaced ({exact}): {}",
+                exact.explanation()
+            );
+        }
         let message = match cause {
             TerminationCause::ProvisioningTimedOut => {
                 "the instance did not run within provisioningTimeoutSeconds and is replaced"
             },
             TerminationCause::UnhealthyTimedOut => {
-                let message = "the instance was unhealthy or stopped for longer than \
-                               unhealthyTimeoutSeconds and is replaced";
-                if let Some(line) = &self.pass.observed.cloud_init_error {
+                let message = "the instance was unhealthy for longer than unhealthyTimeoutSeconds and is replaced";
+                if let Some(line) = &observed.cloud_init_error {
                     return cloud_init_errors::append(message, line);
                 }
                 message
@@ -269,7 +284,11 @@ impl Builder<'_> {
             TerminationCause::SpecChanged => {
                 "the spec was changed in a way that needs another instance, with another address"
             },
-            TerminationCause::ObjectDeleted => "the instance is deleted with its Proxy",
+            TerminationCause::ObjectDeleted => {
+                let cause = cause::of_deletion(proxy, observed);
+                let why = cause.explanation();
+                return format!("the instance is deleted with its Proxy ({cause}): {why}");
+            },
         };
         message.into()
     }

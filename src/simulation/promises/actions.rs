@@ -14,7 +14,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{DeletionPolicy, Proxy};
 use kube::ResourceExt;
 
-use super::{Breach, Promise, addresses, is_active, is_deleted, report, require, view};
+use super::{Breach, Promise, addresses, ends, is_active, is_deleted, report, require, view};
 use crate::simulation::kubernetes::{Author, Object, Write};
 use crate::simulation::world::World;
 
@@ -85,6 +85,10 @@ fn check_proxy(
     let Some(before) = before else {
         return creations::check_new_proxy(world, after.unwrap());
     };
+    match after {
+        Some(after) => ends::check_new_ends(world, before, after)?,
+        None => ends::check_gone_proxy(world, before)?,
+    }
     if author == Author::Operator && !is_deleted(before) {
         let deletes_it = after.is_none_or(|it| is_deleted(it));
         let marks_it_as_surplus = after.is_some_and(|it| it.is_surplus()) && !before.is_surplus();

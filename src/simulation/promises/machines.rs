@@ -124,6 +124,8 @@ fn check_creates_per_hour(world: &World) -> Result<(), Breach> {
 
 /// Checks that the operator may delete the machine with this index in the cloud's list.
 pub(in crate::simulation) fn check_machine_deletion(world: &mut World, index: usize) {
+    let key = world.cloud.machines[index].key.clone();
+    world.judge.deleted_by_operator.insert(key);
     let result = check_deleted_machine(world, &world.cloud.machines[index]);
     report(world, result);
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`actions`] | judges each write to Kubernetes |
 //! | [`addresses`] | has the checks that a working address is given up only for a reason |
+//! | [`ends`] | judges what the history says about each machine |
 //! | [`machines`] | judges each create and delete at the cloud |
 //! | [`progress`] | judges at regular intervals what the operator leaves undone |
 //! | [`paid_time`] | has the checks of `usePaidTime` |
@@ -18,6 +19,7 @@
 
 mod actions;
 mod addresses;
+mod ends;
 mod machines;
 mod paid_time;
 mod progress;
@@ -74,6 +76,7 @@ pub(super) enum Promise {
     KeepsTheSpread,
     UsesPaidTime,
     StatusIsTrue,
+    HistoryIsTrue,
 }
 
 /// A broken promise, and what has broken it.
@@ -151,6 +154,8 @@ pub(super) struct Judge {
     pub last_new_secret: Option<Duration>,
     /// The keys of the machines that the status of their Proxy has shown as healthy.
     served: BTreeSet<String>,
+    /// The keys of the machines that the operator has deleted.
+    deleted_by_operator: BTreeSet<String>,
     /// The pool's `replicas` before the owner has removed that field.
     last_replicas: usize,
     view: Option<View>,

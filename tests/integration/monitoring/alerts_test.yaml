@@ -283,7 +283,7 @@ tests:
     - {labels: '{alertname="ProxyPoolBelowSize", namespace="a", pool="short"}', value: 1}
     - {labels: '{alertname="ProxyPasswordOverdue", namespace="a", pool="old"}', value: 1}
 
-- name: six instances fail; that is few for a large pool, and a changed spec is no failure
+- name: six instances fail; that is few for a large pool, and an update or a smaller pool is no failure
   interval: 1m
   input_series:
   - *operator
@@ -295,6 +295,9 @@ tests:
   - {series: 'proxy_operator_replacements_total{namespace="a", pool="tiny", cause="UnhealthyTimedOut"}', values: 0 1 2x75}
   - {series: 'proxy_operator_proxies{namespace="a", pool="tiny", phase="Ready"}', values: 1x80}
   - {series: 'proxy_operator_replacements_total{namespace="a", pool="updated", cause="SpecChanged"}', values: 0+1x6 6x70}
+  - {series: 'proxy_operator_replacements_total{namespace="a", pool="updated", cause="Requested"}', values: 0+1x6 6x70}
+  - {series: 'proxy_operator_replacements_total{namespace="a", pool="updated", cause="MaxAge"}', values: 0+1x6 6x70}
+  - {series: 'proxy_operator_replacements_total{namespace="a", pool="updated", cause="ScaledDown"}', values: 0+1x6 6x70}
   - {series: 'proxy_operator_proxies{namespace="a", pool="updated", phase="Ready"}', values: 10x80}
   promql_expr_test:
   - {expr: *firing, eval_time: 10m, exp_samples: []}

@@ -100,8 +100,30 @@ fn lease_admin(env: &Environment) -> String {
     admin.captures(&log).unwrap()[1].to_owned()
 }
 
-/// Runs a script as the administrator, with the plugins.
-async fn run(env: &Environment, script: &str) -> String {
+/// The users of the test, each with a role and the command that binds it. Those on call have their
+/// role in the pool's namespace, and an abuse report needs `view` in all.
+const USERS: [(&str, &str); 3] = [
+    (CRAWLER, "rolebinding -n on-call"),
+    (ON_CALL, "rolebinding -n on-call"),
+    (VIEWER, "clusterrolebinding"),
+];
+const CRAWLER: &str = "crawl-leaser";
+const ON_CALL: &str = "crawl-lease-manager";
+const VIEWER: &str = "view";
+
+fn bind_roles(env: &Environment) {
+    for (role, binding) in USERS {
+        let line =
+            format!("create {binding} incident-{role} --clusterrole={role} --user=incident-{role}");
+        kubectl(env.cluster, &line.split(' ').collect::<Vec<_>>());
+    }
+}
+
+/// Runs a script with the plugins, as the user who has this role.
+async fn run(env: &Environment, role: &str, script: &str) -> String {
+    let user = env
+        .cluster
+        .user_kubeconfig(&format!("incident-{role}"), &[]);
     let plugin = program("kubectl-px").await;
     let programs = [env.cluster.kubectl_path().unwrap(), &plugin];
     let folders = programs.map(|program| program.parent().unwrap().display().to_string());
@@ -112,7 +134,7 @@ async fn run(env: &Environment, script: &str) -> String {
         .env_clear()
         .env("PATH", format!("{}:/usr/bin:/bin", folders.join(":")))
         .env("HOME", env.cluster.dir())
-        .env("KUBECONFIG", env.cluster.kubeconfig_path())
+        .env("KUBECONFIG", user.unwrap())
         .output()
         .unwrap();
     assert!(output.status.success(), "{script}\n{output:?}");
@@ -153,6 +175,7 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
     let mut env = Environment::on(cluster_with_lease_apiserver().await, NAMESPACE).await;
     let cloud = FakeHetzner::start(&["--proxy-port", "3129"]).await;
     use_cloud(&mut env, &cloud);
+    bind_roles(&env);
     env.allow_secrets();
     env.allow_secrets_for_leases();
     env.set_flag("--controllers", "proxies,autoscalers");
@@ -180,8 +203,7 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
 }
 
 async fn a_stopped_server_counts_as_one_replacement(cloud: &FakeHetzner, prometheus: &Prometheus) {
-    let replacements =
-        format!("proxy_operator_replacements_total{{{POOL}, cause='UnhealthyTimedOut'}}");
+    let replacements = format!("proxy_operator_replacements_total{{{POOL}, cause='Stopped'}}");
     prometheus
         .wait_for_series(&format!("{replacements} == 0"))
         .await;
@@ -200,9 +222,9 @@ async fn a_stopped_server_counts_as_one_replacement(cloud: &FakeHetzner, prometh
 async fn the_pool_is_too_small(env: &Environment, prometheus: &Prometheus, show_demand: &str) {
     let lease = "kubectl create lease -n NAMESPACE --pool eu --site shop.example.com";
     let fill = format!("{lease} a --wait 1m; {lease} b --wait 1m; {lease} c --wait 0 || true");
-    run(env, &fill).await;
+    run(env, CRAWLER, &fill).await;
     prometheus.wait_for_alert("ProxyPoolExhausted", POOL).await;
-    let demand = run(env, show_demand).await;
+    let demand = run(env, ON_CALL, show_demand).await;
     assert!(demand.contains("2 AtCapacity"), "{demand}");
 }
 
@@ -213,13 +235,13 @@ async fn a_site_bans_all_exits(
     manual: &mut Commands,
     show_demand: &str,
 ) {
-    run(env, &ban("b")).await;
+    run(env, CRAWLER, &ban("b")).await;
     prometheus.wait_for_alert("ProxyPoolBanned", POOL).await;
     let banned = format!("lease_apiserver_pool_banned_proxies{{{POOL}}} == 2");
     prometheus.wait_for_series(&banned).await;
-    let top = run(env, &manual.take("kubectl px top")).await;
+    let top = run(env, ON_CALL, &manual.take("kubectl px top")).await;
     assert!(top.contains("example.com"), "{top}");
-    let demand = run(env, show_demand).await;
+    let demand = run(env, ON_CALL, show_demand).await;
     assert!(demand.contains("2 InCooldown"), "{demand}");
 }
 
@@ -239,7 +261,7 @@ async fn the_token_of_the_cloud_expires(
     };
     let name = members.items[0].name_any();
     wait_until(&env.proxies(), &name, "the reason", is_rejected).await;
-    let shown = run(env, &manual.take("kubectl get proxies")).await;
+    let shown = run(env, ON_CALL, &manual.take("kubectl get proxies")).await;
     // The operator of this test retries so fast that a proxy may have used up its share of calls by now.
     let reasons = ["CredentialsRejected", "RateLimited"];
     assert!(
@@ -369,7 +391,7 @@ async fn an_abuse_report_is_answered(env: &Environment, manual: &mut Commands) {
     let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), NAMESPACE);
     let ended = leases.get("a").await.unwrap().status.unwrap();
     let open = leases.get("b").await.unwrap().status.unwrap();
-    run(env, &ban("a")).await;
+    run(env, CRAWLER, &ban("a")).await;
 
     try_to_forge_a_log_line(env, ended.exit_ip.as_deref()).await;
 
@@ -418,7 +440,7 @@ async fn find_leases(env: &Environment, script: &str, exit: &str, time: &str) ->
     let script = script
         .replace("203.0.113.7", exit)
         .replace("2026-05-04T10:15:00Z", time);
-    let found = run(env, &script).await;
+    let found = run(env, VIEWER, &script).await;
     let lines = serde_json::Deserializer::from_str(&found).into_iter::<Value>();
     // Proxies of other tests may have the same address.
     lines

@@ -5,6 +5,7 @@ use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ban_replacement::BanReplacementStatus;
+use crate::history::History;
 use crate::replace_request::RequestProgress;
 
 /// The observed state of a pool.
@@ -56,6 +57,9 @@ pub struct ProxyPoolStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["token".into()]))]
     pub replace_requests: Vec<RequestProgress>,
+    /// The last 100 machines of its members that have ended. `kubectl px history` shows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
     /// Ready, Progressing, and Withheld while something prevents new members or replacements. Shrinking while
     /// there are surplus members, PlacementsMet while members are misplaced, RequestsValid while a request has no effect,
     /// PasswordsRotated while a password is overdue, and ListValid with `external.listFrom`.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Billing, Boot};
 use crate::conditions;
 use crate::endpoint::Endpoint;
+use crate::history::{History, Machine};
 use crate::logins::LoginKind;
 
 /// Phase of a proxy, for people. Programs should read the conditions.
@@ -266,6 +267,12 @@ pub struct ProxyStatus {
     /// and removed when another one is added.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instance_failures: Vec<InstanceFailure>,
+    /// The present machine, as `history` will show it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<Box<Machine>>,
+    /// The last ten machines that have ended. `kubectl px history` shows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
     /// Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open, LoginsOutdated, FailureCorrelated and PlaceholdersValid are present
     /// only while they apply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
