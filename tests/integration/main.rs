@@ -30,6 +30,7 @@ mod flow_control;
 mod forwarder;
 mod gitops;
 mod health_defaults;
+mod history;
 mod hpa_baseline;
 mod install;
 mod kept_machines;

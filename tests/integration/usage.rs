@@ -183,7 +183,6 @@ async fn a_note_shows_what_the_machines_cost(setup: &Setup) {
     }
     for flags in [
         "--as costs-tenant -n costs-team --pool costs/eu",
-        "-n costs -o csv",
         "-n costs --site shop.example",
     ] {
         let text = setup.notes(&format!("--since 7d {flags}"));
@@ -194,7 +193,7 @@ async fn a_note_shows_what_the_machines_cost(setup: &Setup) {
 fn the_other_formats_have_the_same_figures(setup: &Setup) {
     let printed = setup.rows("-n costs-team --since 2d -o json").concat();
     let row = json!({"site": "shop.example", "pool": "costs/eu", "pages": 25_000, "refusals": 8, "errors": 0,
-        "bytes": TENANT_BYTES, "cost": 10.0, "costPer1000Pages": 0.4});
+        "bytes": TENANT_BYTES, "cost": 10.0, "costPer1000Pages": 0.4, "costCovers": "traffic only"});
     assert_eq!(printed.parse::<Value>().unwrap(), json!([row]));
     assert_eq!(
         setup.rows_of_week("-n costs --site none.example -o json"),
@@ -203,7 +202,7 @@ fn the_other_formats_have_the_same_figures(setup: &Setup) {
     let csv = setup.rows("-n costs --by site,pool -o csv");
     assert_eq!(
         csv[0],
-        "site,pool,pages,refusals,errors,bytes,cost,costPer1000Pages"
+        "site,pool,pages,refusals,errors,bytes,cost,costPer1000Pages,costCovers"
     );
     let by_site = setup.rows("-n costs --by site");
     assert_eq!(by_site[2], "closed.example 0 8 0 8.00kB 0%");

@@ -7,14 +7,17 @@ mod deletion;
 mod dry_run;
 mod fleet;
 mod history;
+mod holders;
 mod installation;
 mod leasing;
+mod machines;
 mod next_step;
 mod pool;
 mod pool_step;
 mod proxy;
 mod surge;
 
+use std::net::IpAddr;
 use std::process::ExitCode;
 
 use clap::ValueHint;
@@ -22,12 +25,9 @@ use crawl_api::lease::PoolRef;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use serde_json::Value;
 
-pub(crate) use self::admission::read as read_admission;
-pub(crate) use self::dry_run::{DryRunOutcome, try_all};
-pub(crate) use self::fleet::{account_failure, check_fleet};
 use self::installation::not_allowed;
-pub(crate) use self::installation::{read_api_service, read_leader, unreadable_object};
-pub(crate) use self::leasing::{check as check_leasing, groups as lease_groups};
+pub(crate) use self::installation::{Fleet, check_servers, unreadable_object};
+pub(crate) use self::leasing::grants_leases;
 pub(crate) use self::next_step::next_proxy_step;
 pub(crate) use self::surge::surge_warning;
 use crate::error::Error;
@@ -48,7 +48,7 @@ pub(crate) enum DoctorOutput {
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("pool", |pool| pool.help("Pool to check, as NAME or NAMESPACE/NAME")))]
 pub(crate) struct Doctor {
-    /// Name of a proxy or pool. Without it, checks the whole installation.
+    /// Name of a proxy or pool, or of a member that is gone. Without it, checks the whole installation.
     #[arg(value_name = "PROXY|POOL")]
     name: Option<String>,
 
@@ -181,7 +181,10 @@ impl Doctor {
         };
         match Box::pin(self.examine_pool(session, &pool)).await {
             Err(error) if error.is_object_missing() => {
-                Err(Box::pin(unknown_name(session, name)).await)
+                match Box::pin(machines::of_gone_member(session, name)).await {
+                    Some(report) => Ok(report),
+                    None => Err(Box::pin(unknown_name(session, name)).await),
+                }
             },
             report => report,
         }
@@ -191,8 +194,15 @@ impl Doctor {
 /// The error for a name that no proxy and no pool has, with a hint at what the user may have meant.
 async fn unknown_name(session: &Session, name: &str) -> Error {
     let pools = session.pool_names().await.unwrap_or_default();
-    let hint = match Box::pin(address_hint(session, name)).await {
+    let hint = match Box::pin(machines::describe_dropped(session, name)).await {
+        Some(dropped) => Some(dropped),
+        None => Box::pin(address_hint(session, name)).await,
+    };
+    let hint = match hint {
         Some(hint) => format!(". {hint}"),
+        None if name.parse::<IpAddr>().is_ok() => {
+            ". kubectl px history finds earlier machines by their address".to_owned()
+        },
         None if pools.is_empty() => String::new(),
         None => format!(", which has these pools: {}", enumerate(&pools)),
     };

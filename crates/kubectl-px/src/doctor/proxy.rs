@@ -10,17 +10,20 @@ use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::text::single_line;
 use k8s_openapi::api::events::v1::Event;
 use kube::{Api, ResourceExt};
+use runtime_kit::{Clock, SystemClock};
 use serde_json::{Value, json};
 
 use super::admin_api::{self, AdminApi};
 use super::deletion::present_phase;
 use super::fleet::{check_access, check_templates};
 use super::history::{read_events, render_history};
+use super::holders::Holders;
 use super::installation::how_to_connect;
 use super::next_step::{NextStep, next_proxy_step};
-use super::{dry_run, leasing};
+use super::{dry_run, leasing, machines};
 use crate::error::Error;
 use crate::finding::{self, Finding, Scope};
+use crate::history::Records;
 use crate::selection::qualified_name;
 use crate::session::Session;
 
@@ -30,6 +33,7 @@ pub(crate) struct ProxyState {
     proxy: Proxy,
     /// From lease-apiserver, or the error.
     endpoint: Result<ProxyEndpoint, String>,
+    holders: Holders,
     events: Vec<Event>,
     /// From the operator's admin endpoint, or the error. `None` without `--operator-url`.
     live: Option<Result<ProxyView, String>>,
@@ -75,7 +79,13 @@ pub(crate) async fn read(
     findings.extend(check_templates(std::slice::from_ref(&proxy)));
     // The operator's step comes first, then the remedy of a finding, and last that of the denial.
     let next = next_proxy_step(&proxy).or_remedy_of_findings(&findings);
+    let holders = if status.is_some_and(|status| status.active > 0) {
+        Box::pin(Holders::read(session, name)).await
+    } else {
+        Holders::default()
+    };
     Ok(ProxyState {
+        holders,
         live,
         how_to_connect: how_to_connect(session, operator_namespace).await,
         findings,
@@ -142,8 +152,10 @@ impl ProxyState {
         if !self.findings.is_empty() {
             text.extend(["\n".to_owned(), finding::render(&self.findings)]);
         }
+        text.push_str(&self.holders.render());
         text.push_str("\nLIVE\n");
         text.push_str(&live);
+        text.push_str(&machines::render(&self.proxy));
         let status = self.proxy.status.clone().unwrap_or_default();
         text.push_str(&render_history(
             &status.conditions,
@@ -260,7 +272,9 @@ impl ProxyState {
             "findings": finding::to_json(&self.findings)["findings"],
             "endpoint": endpoint,
             "endpointError": endpoint_error,
+            "holders": self.holders,
             "events": self.events,
+            "history": Records::of_proxy(&self.proxy, None).to_json(SystemClock::new().now()),
             "next": {"action": self.next.action.to_string(), "at": self.next.at},
         })
     }

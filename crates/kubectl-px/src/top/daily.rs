@@ -22,13 +22,15 @@ use crate::terminal::print_to_stderr;
 use crate::usage_rows::rows_since;
 
 /// The columns that follow those which name a row.
-const NUMBERS: [Column; 6] = [
+const NUMBERS: [Column; 7] = [
     Column::new("PAGES", "pages"),
     Column::new("REFUSALS", "refusals"),
     Column::new("ERRORS", "errors"),
     Column::new("BYTES", "bytes"),
     Column::new("COST", "cost"),
     Column::new("COST/1000", "costPer1000Pages"),
+    // A saved file has no notes below it, and must not look like the whole cost of a pool.
+    Column::data_only("costCovers"),
 ];
 
 /// What the sums can be grouped by, as in `--by site,pool`.
@@ -193,6 +195,7 @@ pub(crate) fn sheet(rows: &[(Date, &UsageRow)], groups: &[Group]) -> Sheet {
             value: total.bytes.into(),
         });
         cells.extend([Some(total.cost), total.cost_per_1000_pages()].map(Cell::money));
+        cells.push(Cell::plain("traffic only"));
         cells
     });
     Sheet {
@@ -258,11 +261,11 @@ mod tests {
         };
         assert_eq!(
             csv(&[Group::Site, Group::Pool]),
-            "(others),b/(none),1000,2,0,20,3.0,3.0\n"
+            "(others),b/(none),1000,2,0,20,3.0,3.0,traffic only\n"
         );
         assert_eq!(
             csv(&[Group::Day]),
-            "2026-03-02,500,1,0,10,1.0,2.0\n2026-03-03,500,1,0,10,2.0,4.0\n"
+            "2026-03-02,500,1,0,10,1.0,2.0,traffic only\n2026-03-03,500,1,0,10,2.0,4.0,traffic only\n"
         );
     }
 }

@@ -9,7 +9,7 @@ use crate::numbers::decimal_number;
 
 const HOURS_PER_DAY: f64 = 24.0;
 
-/// The cost of the machines that a pool has now. It is no sum of the past, because nobody records machine hours.
+/// The cost of the machines that a pool has now. `kubectl px history` has the costs of the past.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct MachineCost {
@@ -63,7 +63,7 @@ pub(super) fn describe(pools: &[ProxyPool]) -> Vec<String> {
     if is_partial {
         lines.push("Machines without a placements[].pricePerHour are not counted.".to_owned());
     }
-    lines.push("The cost in a table is only that of traffic.".to_owned());
+    lines.push("The cost in the rows is only that of traffic. kubectl px history shows what each machine has cost.".to_owned());
     lines
 }
 
@@ -107,7 +107,7 @@ mod tests {
                 "The machines of pool fleet/eu cost 60.00 a day (2.50 an hour).",
                 "The machines of pool fleet/us cost 2.88 a day (0.12 an hour).",
                 "Together, they cost 62.88 a day (2.62 an hour).",
-                "The cost in a table is only that of traffic.",
+                "The cost in the rows is only that of traffic. kubectl px history shows what each machine has cost.",
             ]
         );
     }

@@ -1,4 +1,4 @@
-//! Prints the rows of `kubectl px top` as a table, JSON or CSV.
+//! Prints the rows of `kubectl px top` and `kubectl px history` as a table, JSON or CSV.
 
 use crawl_api::usage::Money;
 use serde_json::{Map, Value};
@@ -7,10 +7,10 @@ use crate::numbers::decimal_money;
 use crate::table::render_table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Format {
+pub(crate) enum Format {
     /// A table with rounded numbers.
     Table,
-    /// An array with an object for each row.
+    /// JSON with an object for each row.
     Json,
     /// Comma-separated values with a header.
     Csv,
@@ -18,7 +18,7 @@ pub(super) enum Format {
 
 /// A column of a [`Sheet`].
 #[derive(Clone, Copy)]
-pub(super) struct Column {
+pub(crate) struct Column {
     /// Its heading in a table, or `None` if tables leave it out.
     heading: Option<&'static str>,
     /// Its name in JSON and CSV, or `None` if those leave it out.
@@ -26,7 +26,7 @@ pub(super) struct Column {
 }
 
 impl Column {
-    pub(super) const fn new(heading: &'static str, field: &'static str) -> Self {
+    pub(crate) const fn new(heading: &'static str, field: &'static str) -> Self {
         Self {
             heading: Some(heading),
             field: Some(field),
@@ -34,7 +34,7 @@ impl Column {
     }
 
     /// A column that only tables have.
-    pub(super) const fn table_only(heading: &'static str) -> Self {
+    pub(crate) const fn table_only(heading: &'static str) -> Self {
         Self {
             heading: Some(heading),
             field: None,
@@ -42,7 +42,7 @@ impl Column {
     }
 
     /// A column that only JSON and CSV have.
-    pub(super) const fn data_only(field: &'static str) -> Self {
+    pub(crate) const fn data_only(field: &'static str) -> Self {
         Self {
             heading: None,
             field: Some(field),
@@ -50,7 +50,7 @@ impl Column {
     }
 
     /// Leaves the column out of tables unless `is_shown`.
-    pub(super) fn in_table_if(self, is_shown: bool) -> Self {
+    pub(crate) fn in_table_if(self, is_shown: bool) -> Self {
         Self {
             heading: self.heading.filter(|_| is_shown),
             ..self
@@ -65,22 +65,22 @@ impl Column {
     }
 }
 
-pub(super) struct Cell {
+pub(crate) struct Cell {
     /// What a table shows, which may be rounded.
-    pub(super) text: String,
+    pub(crate) text: String,
     /// The exact value, for JSON and CSV.
-    pub(super) value: Value,
+    pub(crate) value: Value,
 }
 
 impl Cell {
-    pub(super) fn plain(value: impl ToString + Into<Value>) -> Self {
+    pub(crate) fn plain(value: impl ToString + Into<Value>) -> Self {
         Self {
             text: value.to_string(),
             value: value.into(),
         }
     }
 
-    pub(super) fn money(amount: Option<Money>) -> Self {
+    pub(crate) fn money(amount: Option<Money>) -> Self {
         Self {
             text: amount.map(decimal_money).unwrap_or_default(),
             value: amount.map(Money::to_f64).into(),
@@ -90,20 +90,20 @@ impl Cell {
     /// The cell as a field of CSV.
     fn csv(&self) -> String {
         let Some(text) = self.value.as_str() else {
-            return self
-                .value
-                .as_number()
-                .map(ToString::to_string)
-                .unwrap_or_default();
+            return if self.value.is_null() {
+                String::new()
+            } else {
+                self.value.to_string()
+            };
         };
         // Crawlers choose the names of sites, and a spreadsheet would run a name that looks like a
         // formula. An apostrophe makes it plain text.
-        let prefix = if text.starts_with(['=', '+', '-', '@']) {
+        let prefix = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
             "'"
         } else {
             ""
         };
-        if text.contains([',', ';', '"']) {
+        if text.contains([',', ';', '"', '\n', '\r']) {
             return format!("\"{prefix}{}\"", text.replace('"', "\"\""));
         }
         format!("{prefix}{text}")
@@ -112,8 +112,8 @@ impl Cell {
 
 /// The columns and rows of a table, which can be printed in each [`Format`].
 pub(crate) struct Sheet {
-    pub(super) columns: Vec<Column>,
-    pub(super) rows: Vec<Vec<Cell>>,
+    pub(crate) columns: Vec<Column>,
+    pub(crate) rows: Vec<Vec<Cell>>,
 }
 
 impl Sheet {
@@ -128,7 +128,7 @@ impl Sheet {
         })
     }
 
-    pub(super) fn render(&self, format: Format) -> String {
+    pub(crate) fn render(&self, format: Format) -> String {
         // The index and the name of each column that this format has.
         let (shown, names): (Vec<_>, Vec<_>) = self
             .columns
