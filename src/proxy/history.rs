@@ -72,6 +72,7 @@ fn report(ctx: &Context, before: &Proxy, after: &Proxy) {
 fn log(proxy: &Proxy, machine: &Machine, message: &str) {
     let cost = machine.end().and_then(|end| machine.cost(end));
     tracing::info!(
+        namespace = proxy.namespace(),
         pool = proxy.pool().map(|pool| pool.name.as_str()),
         proxy = machine.proxy,
         instance = machine.instance,

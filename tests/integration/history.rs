@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crawl_api::history::EndCause;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{HealthCheck, Proxy};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams};
 use mock_cloud::faults::Behaviour;
@@ -29,6 +29,16 @@ async fn settled(env: &Environment, size: usize, ends: usize) -> Vec<Proxy> {
     .await
 }
 
+fn bind_role(env: &Environment, role: &str, user: &str) {
+    let namespace = env.namespace;
+    for line in [
+        "apply --server-side -f config/rbac/users.yaml",
+        &format!("create rolebinding {user} -n {namespace} --clusterrole {role} --user {user}"),
+    ] {
+        kubectl(env.cluster, &line.split(' ').collect::<Vec<_>>());
+    }
+}
+
 /// Runs the plugin as this user, and returns what it has printed. It must succeed.
 async fn px(env: &Environment, user: &str, words: &str) -> String {
     let output = Command::new(program("kubectl-px").await)
@@ -45,10 +55,8 @@ async fn px(env: &Environment, user: &str, words: &str) -> String {
 #[ignore = "group: slow"]
 async fn the_causes_of_a_night_outlast_its_events_and_the_operator() {
     let env = Environment::new("history").await;
-    let admin = |words: &str| kubectl(env.cluster, &words.split(' ').collect::<Vec<_>>());
-    admin("apply --server-side -f config/rbac/users.yaml");
-    admin("create rolebinding owner -n history --clusterrole crawl-fleet-owner --user owner");
-    admin("create rolebinding viewer -n history --clusterrole crawl-proxy-viewer --user viewer");
+    bind_role(&env, "crawl-fleet-owner", "owner");
+    bind_role(&env, "crawl-proxy-viewer", "viewer");
     let first_operator = env.operator();
     let mut spec = pool_spec(3);
     let placements = json!([{"zone": "local-a", "spot": true, "pricePerHour": "3600"}]);
@@ -114,7 +122,7 @@ async fn the_causes_of_a_night_outlast_its_events_and_the_operator() {
         assert!((counted - count).abs() < 0.1, "{cause}: {counted}");
     }
     second_operator.process.terminate().await.unwrap();
-    admin("delete events --all -n history");
+    kubectl(env.cluster, &["delete", "events", "--all", "-n", "history"]);
 
     let log = first_operator.process.log() + &second_operator.process.log();
     the_log_has_each_start_and_end_once(&log, &expected);
@@ -184,6 +192,31 @@ async fn a_gone_member_is_found_by_its_name_and_its_address(env: &Environment, m
             assert!(text.lines().any(is_its_row), "{words}: {text}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_pool_that_loses_more_machines_at_once_than_it_keeps_counts_the_others() {
+    let mut env = Environment::new("long-history").await;
+    env.set_flag("--drift-poll", "1m");
+    env.set_flag("--log-level", "info");
+    bind_role(&env, "crawl-fleet-owner", "owner");
+    let operator = env.operator();
+    let mut spec = pool_spec(130);
+    spec.template.spec.health_check = HealthCheck::default();
+    create(&env.pools(), &ProxyPool::new("eu", spec)).await;
+    settled(&env, 130, 0).await;
+    patch(&env.pools(), "eu", json!({"spec": {"replicas": 0}})).await;
+    settled(&env, 0, 100).await;
+
+    let text = px(&env, "owner", "history eu").await;
+    assert!(text.contains("has dropped 30 older machines"), "{text}");
+    assert!(text.contains("The cost is unknown"), "{text}");
+    let metric = r#"proxy_operator_replacements_total{cause="ScaledDown",namespace="long-history",pool="eu"}"#;
+    let counted = operator.metric(metric).await;
+    assert!((counted - 130.0).abs() < 0.1, "{counted}");
+    let log = operator.process.log();
+    assert_eq!(log.matches("health changed").count(), 130);
 }
 
 #[test]

@@ -103,6 +103,7 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
     each_user_sees_only_the_rows_that_their_roles_allow(&setup);
     a_note_shows_what_the_machines_cost(&setup).await;
     the_other_formats_have_the_same_figures(&setup);
+    the_doctor_names_the_holders_that_a_user_may_see(&setup).await;
     a_spent_budget_denies_new_leases(&setup).await;
 }
 
@@ -175,6 +176,7 @@ async fn a_note_shows_what_the_machines_cost(setup: &Setup) {
     let machines = "The machines of pool costs/eu cost 60.00 a day (2.50 an hour).";
     for flags in [
         "--as costs-owner -n costs",
+        "--as costs-owner -n costs --since 7d -o csv",
         "-A",
         "--pool costs/eu --by pool",
     ] {
@@ -211,6 +213,30 @@ fn the_other_formats_have_the_same_figures(setup: &Setup) {
             .kubectl("get proxyusages -n costs-team")
             .contains("25000")
     );
+}
+
+async fn the_doctor_names_the_holders_that_a_user_may_see(setup: &Setup) {
+    setup.kubectl("create rolebinding doctor-proxies -n costs --clusterrole=crawl-proxy-viewer --user=costs-guest");
+    setup.kubectl(
+        "create rolebinding doctor-leases -n costs --clusterrole=crawl-leaser --user=costs-guest",
+    );
+    let proxy = setup.kubectl("get proxies -n costs -o jsonpath={.items[0].metadata.name}");
+    let doctor = |user: &str| {
+        let output = Command::new(&setup.plugin)
+            .args(["doctor", &proxy, "-n", "costs", "--as", user])
+            .env("KUBECONFIG", setup.env.cluster.kubeconfig_path())
+            .output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    let text = doctor("costs-owner");
+    assert!(text.contains("costs-team   shop.example"), "{text}");
+    assert!(text.contains("closed.example"), "{text}");
+    let text = wait_for("the roles of the guest", async || {
+        Some(doctor("costs-guest")).filter(|text| text.contains("HOLDERS"))
+    })
+    .await;
+    assert!(text.contains("you may not list poolusages"), "{text}");
+    assert!(!text.contains("costs-team"), "{text}");
 }
 
 async fn a_spent_budget_denies_new_leases(setup: &Setup) {
