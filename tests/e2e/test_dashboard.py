@@ -2,8 +2,11 @@
 
 The pool `eu` has three machines of the mock cloud, whose URL is in TEST_CLOUD. Each machine has two slots.
 
-The page shows all namespaces, so the tests that look at it run alone. They share the running system, the browser, and
-the dashboard of the fixture `url`. The fixture `cleanup` deletes a test's leases, cooldowns and sites, but the server
+The administrator only prepares the system. Each dashboard runs with a role that the manual names, and that of the
+fixture `url` with the owner's.
+
+The page shows all that is in the namespace, so the tests that look at it run alone. They share the running system, the
+browser, and that dashboard. The fixture `cleanup` deletes a test's leases, cooldowns and sites, but the server
 remembers usage and recent failures. So a test uses site names of its own, and expects to see traces of earlier tests.
 
 `test_a_cloud_token_expires` must stay the last test, because the operator avoids the cloud for some time after it.
@@ -16,15 +19,18 @@ import shutil
 import subprocess
 import threading
 import uuid
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 import requests
-from crawling.system import TIMEOUT, administer, killed, namespace, objects, wait_for
-from playwright.sync_api import Page, expect, sync_playwright
+from crawling.system import TIMEOUT, administer, killed, namespace, objects, wait_for, write_kubeconfig
+from playwright.sync_api import Locator, Page, expect, sync_playwright
 
 ADMIN = os.environ.get("TEST_ADMIN_KUBECONFIG")
 LEASES = "leases.crawl.example.com/v1alpha1"
@@ -105,9 +111,37 @@ def dashboard(*flags):
             process.terminate()
 
 
+#: Returns the flags for a new user who has only this ClusterRole. Further arguments are the namespace of the binding,
+#: which is by default that of the test, or None for the whole cluster. The user's context has the test's namespace.
+Login = Callable[..., list[str]]
+
+
 @pytest.fixture(scope="module")
-def url():
-    with dashboard("--kubeconfig", ADMIN) as served:
+def login(tmp_path_factory: pytest.TempPathFactory) -> Login:
+    def with_role(role: str, where: str | None = "") -> list[str]:
+        name = f"user-{uuid.uuid4().hex[:8]}"
+        kubectl("create", "serviceaccount", name)
+        binding = ["clusterrolebinding"] if where is None else ["rolebinding", "-n", where or namespace()]
+        kubectl("create", *binding, name, f"--clusterrole={role}", f"--serviceaccount={namespace()}:{name}")
+        flags = [
+            "--kubeconfig",
+            write_kubeconfig(tmp_path_factory.mktemp(name), kubectl("create", "token", name).strip()),
+        ]
+        may_list = ["kubectl", "auth", "can-i", "-q", "list", "proxysites", "-n", where or namespace(), *flags]
+        wait_for(f"the role {role}", lambda: subprocess.run(may_list).returncode == 0)
+        return flags
+
+    return with_role
+
+
+@pytest.fixture(scope="module")
+def owner(login: Login) -> list[str]:
+    return [*login("crawl-fleet-owner"), "-n", namespace()]
+
+
+@pytest.fixture(scope="module")
+def url(owner):
+    with dashboard(*owner) as served:
         yield served.url
 
 
@@ -123,7 +157,7 @@ def browser():
 
 @pytest.fixture(scope="module")
 def no_leftovers():
-    """Deletes what the earlier tests of all workers have left, because the page would show it."""
+    """Deletes what the earlier tests of all workers have left, because the page of a viewer of the cluster shows it."""
     # kubectl refuses to delete in all namespaces while it has one.
     everywhere = ["--namespace=", "--all-namespaces"]
     kubectl("delete", "proxyleases,proxycooldowns,proxysites", "--all", *everywhere, "--wait=false")
@@ -142,7 +176,7 @@ def page(browser, no_leftovers):
         if urlsplit(request.url).hostname != "127.0.0.1":
             faults.append(request.url)
 
-    with browser.new_context() as context:
+    with browser.new_context(viewport={"width": 1366, "height": 768}) as context:
         page = context.new_page()
         # The failures of other tests keep their cards for ten minutes, and must not hide those of this one.
         page.add_init_script(
@@ -161,6 +195,59 @@ def cleanup():
     kubectl("delete", "proxyleases,proxycooldowns,proxysites", "--all", "--wait=false")
 
 
+@dataclass
+class Team:
+    """A namespace without pools, whose ServiceAccount `crawler` has the role `crawl-leaser`."""
+
+    name: str
+    flags: list[str]
+
+    def kubectl(self, *arguments: str, send: object = None) -> Any:
+        output = subprocess.check_output(["kubectl", *arguments, *self.flags], input=json.dumps(send), text=True)
+        return json.loads(output)
+
+    def lease(self, name: str, pool: str, **spec: object) -> Any:
+        wanted = lease(name, pool, poolRef={"name": pool, "namespace": namespace()}, **spec)
+        return self.kubectl("create", "--validate=false", "-o", "json", "-f", "-", send=wanted)
+
+    def report(self, held: Any, result: str, counts: dict[str, int] | None = None, **spec: object) -> None:
+        if counts:
+            binding = {"proxyUID": held["status"]["proxy"]["uid"], "token": held["status"]["lastToken"]}
+            sender = {"id": uuid.uuid4().hex, "sequence": 1, "totals": counts}
+            spec |= {"inTraffic": True, "binding": binding, "sender": sender}
+        path = f"/apis/{LEASES}/namespaces/{self.name}/proxyleases/{held['metadata']['name']}/report"
+        body = {"apiVersion": LEASES, "kind": "LeaseReport", "spec": {"result": result, **spec}}
+        self.kubectl("create", "--raw", path, "-f", "-", send=body)
+
+
+@pytest.fixture
+def team(tmp_path: Path) -> Iterator[Team]:
+    name = f"team-{uuid.uuid4().hex[:6]}"
+    kubectl("create", "namespace", name)
+    kubectl("create", "serviceaccount", "crawler", "-n", name)
+    kubectl(
+        "create", "rolebinding", "crawler", "-n", name, "--clusterrole=crawl-leaser", f"--serviceaccount={name}:crawler"
+    )
+    token = kubectl("create", "token", "crawler", "-n", name).strip()
+    yield Team(name, ["--kubeconfig", write_kubeconfig(tmp_path, token), "-n", name])
+    kubectl("delete", "proxyleases,proxycooldowns", "--all", "-n", name, "--wait=false")
+    kubectl("delete", "namespace", name, "--wait=false")
+
+
+@contextmanager
+def other_pool(name: str, replicas: int = 3, **spec: object) -> Iterator[None]:
+    """Creates a pool of the mock cloud for the block, and waits until all its proxies accept leases."""
+    member = {"provider": "local", "maxLeases": 2, "auth": {"generate": True, "perLease": True}}
+    spec = {"replicas": replicas, "template": {"spec": member}, **spec}
+    create({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": {"name": name}, "spec": spec})
+    try:
+        wait_for(name, lambda: administer("GET", f"leasedemands/{name}").get("status", {}).get("leasable") == replicas)
+        yield
+    finally:
+        kubectl("delete", "proxyleases", "--all", "--all-namespaces", "--namespace=", "--wait=false")
+        kubectl("delete", f"proxypool/{name}", "--cascade=foreground")
+
+
 def problem(page, title):
     """Finds the card of a problem on the overview."""
     return page.get_by_role("region", name="Problems").get_by_role("article").filter(has_text=title)
@@ -170,8 +257,18 @@ def row(page, text):
     return page.get_by_role("row").filter(has_text=text)
 
 
-def pool_row(page):
-    return page.locator(f'[data-key="Pools"] [data-key="{namespace()}/eu"]')
+def pool_row(page, name="eu"):
+    return page.locator(f'[data-key="Pools"] [data-key="{namespace()}/{name}"]')
+
+
+def cell(line: Locator, title: str) -> Locator:
+    return line.locator(f'[data-title="{title}"]')
+
+
+def filter_by(page: Page, text: str) -> Locator:
+    """Types the text into the filter, and returns the rows of the first table."""
+    page.get_by_label("Filter", exact=True).fill(text)
+    return page.locator("tbody").first.locator("tr")
 
 
 def site_row(page, site):
@@ -217,10 +314,10 @@ def test_only_the_printed_url_works_and_only_for_reading(url):
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
-def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup):
+def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, login, cleanup):
     create(lease("counted", "eu", target="counted.example"))
     report_counts("counted", {"ok": 1200, "refusals": 34, "bytes": 5_600_000})
-    with dashboard("--kubeconfig", ADMIN) as served:
+    with dashboard(*login("view")) as served:
         page.goto(served.url)
         page.get_by_role("link", name="By day, site and pool").click()
         # The first day has no chart. The tests can also run across midnight.
@@ -237,18 +334,24 @@ def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup
             "Cost of 1,000 pages": "0.00",
         }
         expect(row(page, "counted.example").get_by_role("cell")).to_have_text(list(cells_by_title.values()))
+        # The chosen period keeps the focus, also after its figures have come.
+        today = page.get_by_role("link", name="Today", exact=True)
+        with page.expect_response("**/api/usage?1"):
+            today.press("Enter")
+        expect(today).to_have_attribute("aria-current", "true")
+        expect(today).to_be_focused()
 
 
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
-def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
+def test_the_owner_sees_the_machines_and_their_cost(page: Page, owner: list[str]) -> None:
     placement = {"zone": "local-b", "spot": True, "pricePerHour": "1.25"}
     template = {"spec": {"provider": "local", "placement": {"machineType": "tiny-1"}}}
     spec = {"replicas": 2, "placements": [placement], "template": template}
     create({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": {"name": "vms"}, "spec": spec})
     try:
-        with dashboard("--kubeconfig", ADMIN, "-n", namespace()) as served:
+        with dashboard(*owner) as served:
             page.goto(served.url)
             # Two machines at 1.25 an hour cost 60.00 a day. The machines of the pool eu have no price.
             machine_cost = page.get_by_role("group", name="Machine cost a day")
@@ -283,10 +386,10 @@ def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
-def test_idle_sites_are_folded_away(page: Page, cleanup: None) -> None:
+def test_idle_sites_are_folded_away(page: Page, owner: list[str], cleanup: None) -> None:
     create(*(site(f"idle-{n}.example") for n in range(3)), site("busy.example", maxRequestsPerSecond=2))
     create(lease("busy", "eu", target="busy.example", keepsPace=True))
-    with crawl("busy"), dashboard("--kubeconfig", ADMIN, "-n", namespace()) as served:
+    with crawl("busy"), dashboard(*owner) as served:
         page.goto(served.url)
         expect(site_row(page, "busy.example")).to_be_visible()
         show = page.get_by_role("link", name=re.compile(r"^Show \d+ idle sites$"))
@@ -322,11 +425,9 @@ def test_a_site_bans_most_exits(page, url, cleanup):
     exits = [re.compile(r"^banned, \d+ min left 0 ok · 1 refused \(403\)$")] * 2 + ["100% succeed 1 ok"]
     expect(found.locator(".counts")).to_have_text(exits)
     found.get_by_role("link", name="Why no proxy?").click()
-    expect(page.get_by_role("status")).to_have_text("A lease for banning.example can get none of 3 proxies")
-    # A row begins with a number of proxies, and the reason that excludes them.
-    expect(row(page, "because of a ban")).to_contain_text(adjacent("2", "InCooldown"))
+    expect(page.get_by_role("status")).to_contain_text(adjacent("A lease can get 0 of 3 proxies.", "2 InCooldown"))
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
-    row(page, "because of a ban").get_by_role("button", name="Copy").click()
+    page.get_by_role("button", name="Copy kubectl px forgive").click()
     forgive = f"kubectl px forgive --pool {namespace()}/eu --site banning.example"
     wait_for("the command in the clipboard", lambda: page.evaluate("navigator.clipboard.readText()") == forgive)
 
@@ -384,14 +485,16 @@ def test_a_pool_is_too_small(page, url, cleanup):
         create(*(lease(f"small-{n}", "small") for n in range(5)), scaler)
         page.goto(url)
         # At most two proxies with one slot each serve two of the five leases.
-        found = problem(page, f"Pool {namespace()}/small is too small: no proxy for 3 leases")
-        expect(found).to_contain_text("Raise maxReplicas of AutoScaler small")
+        found = problem(page, f"No proxy of pool {namespace()}/small for 3 leases")
+        expect(found).to_contain_text("2 AtCapacity: every slot is taken")
+        expect(problem(page, f"AutoScaler {namespace()}/small")).to_contain_text("maxReplicas")
         found.get_by_role("link", name="Why no proxy?").click()
-        expect(row(page, "every slot is taken")).to_contain_text(adjacent("2", "AtCapacity"))
+        expect(page.get_by_role("status")).to_contain_text("2 AtCapacity: every slot is taken")
         page.get_by_role("link", name="AutoScalers").click()
         expect(page.get_by_role("listitem")).to_contain_text("1 to 2")
         expect(page.get_by_role("img", name="Replicas over time: 1, 2")).to_be_visible()
         expect(page.get_by_role("article")).to_contain_text("TooManyReplicas")
+        expect(page.get_by_role("article")).to_contain_text(re.compile("needs 5 replicas, because .*5 leases"))
     finally:
         kubectl("delete", "autoscaler/small", "proxypool/small", "--ignore-not-found", "--wait=false")
 
@@ -399,7 +502,7 @@ def test_a_pool_is_too_small(page, url, cleanup):
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
-def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
+def test_a_crawl_reaches_its_ceiling(page, url, owner, cleanup):
     """One lease crawls at the ceiling, and three ignore it. Only two of these get a proxy, because the pool has three.
 
     The page, `why` and the doctor must blame the ceiling or these leases, and must not advise more proxies.
@@ -411,23 +514,24 @@ def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
     )
     with crawl("paced"):
         # The first three checks continue on the same page, so their order matters.
-        check_overview_leads_to_capped_site(page, url)
+        check_overview_shows_capped_site(page, url)
         check_chart_shows_the_crawl(page, url)
         check_filter_finds_blocked_site(page)
         check_why_blames_the_ceiling(page, url)
-        check_doctor_blames_unpaced_leases()
+        check_doctor_blames_unpaced_leases(owner)
 
 
-def check_overview_leads_to_capped_site(page: Page, url: str) -> None:
+def check_overview_shows_capped_site(page: Page, url: str) -> None:
     page.goto(url)
-    problem(page, "Leases escape the ceiling of capped.example").get_by_role("link", name="Details").click()
+    expect(problem(page, "capped.example has a ceiling, but 2 leases keep no pace")).to_be_visible()
+    filter_by(page, "www.capped.example")
     expect(site_row(page, "capped.example")).to_contain_text("more proxies would not help")
 
 
 def check_chart_shows_the_crawl(page: Page, url: str) -> None:
     """The chart of capped.example has a rate other than 0, and so has the last sample of its data."""
     expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ pages and 0 refusals"))).to_be_visible()
-    key = f"{namespace()}/capped.example"
+    key = f"{namespace()}/capped.example/{namespace()}/eu"
     samples = requests.get(f"{url}api/rates?{key}").json()[key]
     assert samples[-1]["successes"] > 0
 
@@ -440,14 +544,14 @@ def check_filter_finds_blocked_site(page: Page) -> None:
 def check_why_blames_the_ceiling(page: Page, url: str) -> None:
     """Checks both the view "Why no proxy?" and the command `kubectl px why`."""
     page.goto(f"{url}#why?namespace={namespace()}&pool=eu&site=capped.example")
-    expect(row(page, "maxLeasesPerTarget leases")).to_contain_text("More proxies would not make this crawl faster")
+    expect(page.get_by_role("status")).to_contain_text("More proxies would not make this crawl faster")
     why = subprocess.check_output(["kubectl", "px", "why", "eu", "--site", "www.capped.example"], text=True)
     assert "The ceiling is 2 requests a second" in why
     assert "add proxies" not in why.lower()
 
 
-def check_doctor_blames_unpaced_leases() -> None:
-    doctor = subprocess.run(["kubectl", "px", "doctor", "--kubeconfig", ADMIN], capture_output=True, text=True)
+def check_doctor_blames_unpaced_leases(owner: list[str]) -> None:
+    doctor = subprocess.run(["kubectl", "px", "doctor", *owner], capture_output=True, text=True)
     assert "capped.example has a ceiling, but 2 leases keep no pace" in doctor.stdout
 
 
@@ -460,14 +564,14 @@ def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
     password = urlsplit(created["status"]["proxyURL"]).password
     page.goto(f"{url}#leases")
     expect(row(page, "marked")).to_contain_text(markup)
-    data = requests.get(f"{url}api/overview").text + requests.get(f"{url}api/leases").text
+    data = "".join(requests.get(f"{url}api/{view}").text for view in ["overview", "leases", "proxies", "exits", "ends"])
     assert "shop.example" in data
     assert password not in data
     assert "hunter2" not in data
     page.goto(f"{url}#why")
-    page.get_by_label("Site").fill(markup)
+    page.get_by_label("Pool").fill(markup)
     page.keyboard.press("Enter")
-    expect(page.get_by_text("spec.target: Invalid value")).to_contain_text("<img src=x")
+    expect(page.get_by_text("must be NAME or NAMESPACE/NAME")).to_contain_text("<img src=x")
     expect(page.locator("main img")).to_have_count(0)
 
 
@@ -479,15 +583,18 @@ def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
     with dashboard() as served:
         page.goto(served.url)
         expect(page.get_by_text("Forbidden, so not checked").locator("..")).to_contain_text("proxies, proxypools")
-        expect(page.get_by_text(f"Forbidden outside namespace {namespace()}")).to_be_visible()
+        expect(page.get_by_text(f"only namespace {namespace()} of your context was tried")).to_be_visible()
         expect(pool_row(page)).to_contain_text(re.compile("forbidden.*0 of 6"))
-        expect(pool_row(page).locator(".number")).to_have_text(["forbidden", "0.00"])
+        expect(pool_row(page).locator(".number")).to_have_text(
+            ["forbidden", adjacent("0.00", f"only by {namespace()}")]
+        )
         page.get_by_role("link", name="AutoScalers").click()
         expect(page.get_by_text("autoscalers: forbidden")).to_be_visible()
         expect(page.get_by_text("There are no")).to_have_count(0)
+        page.get_by_role("link", name="Proxies", exact=True).click()
+        expect(row(page, f"{namespace()}/eu")).to_have_count(3)
         expect(page.get_by_role("alert")).to_be_empty()
     served.process.wait()
-    page.get_by_role("link", name="Proxies", exact=True).click()
     expect(page.get_by_role("alert")).to_contain_text("This page is stale")
     expect(row(page, f"{namespace()}/eu")).to_have_count(3)
 
@@ -502,6 +609,207 @@ def test_a_lease_api_that_is_down_is_not_taken_for_empty(page, url):
         expect(page.get_by_text("There are no")).to_have_count(0)
         page.get_by_role("link", name="The lease API is unavailable").click()
         expect(pool_row(page)).to_contain_text(re.compile("3 of 3.*unavailable"))
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_each_role_is_told_whose_crawls_and_leases_it_sees(page: Page, login: Login, team: Team, cleanup: None) -> None:
+    """The pool's namespace has paid 2.00 for its traffic, and the team 3.00."""
+    with other_pool("paid", pricePerGB="1000", allowedNamespaces={"names": [team.name]}):
+        create(lease("ours", "paid", target="paid.example"))
+        report_counts("ours", {"ok": 20, "bytes": 2_000_000})
+        theirs = team.lease("theirs", "paid", target="paid.example")
+        team.report(theirs, "OK", {"ok": 30, "bytes": 3_000_000})
+        traffic = cell(pool_row(page, "paid"), "Traffic today")
+        headline = page.get_by_role("group", name="Traffic cost today")
+
+        for role, where, label in [
+            ("crawl-fleet-owner", namespace(), [f"namespace {namespace()} and its pools"]),
+            ("crawl-lease-manager", namespace(), [f"namespace {namespace()} and its pools"]),
+            ("view", None, []),
+        ]:
+            with dashboard(*login(role, where)) as served:
+                page.goto(served.url)
+                expect(traffic).to_have_text(re.compile(adjacent(r"^5\.00", "probes add")))
+                expect(headline.locator(".partial")).to_have_text(label)
+                expect(cell(site_row(page, "paid.example").filter(has_text=team.name), "Cost today")).to_have_text(
+                    "3.00"
+                )
+                page.get_by_role("link", name="Leases", exact=True).click()
+                expect(cell(filter_by(page, "theirs"), "Holder")).to_have_text(f"ServiceAccount {team.name}/crawler")
+                password = urlsplit(theirs["status"]["proxyURL"]).password
+                assert password not in requests.get(f"{served.url}api/leases").text
+
+        with dashboard(*login("view")) as served:
+            page.goto(served.url)
+            expect(traffic).to_contain_text(adjacent("2.00", f"only by {namespace()}"))
+            expect(headline).to_contain_text(f"only namespace {namespace()}")
+            gap = page.get_by_text("The figures lack what other namespaces crawl")
+            expect(gap).to_be_visible()
+            page.get_by_role("link", name="Usage", exact=True).click()
+            expect(page.get_by_role("heading", name="By site")).to_be_visible()
+            expect(gap).to_be_visible()
+            page.get_by_role("link", name="Leases", exact=True).click()
+            expect(page.get_by_text("Those of other namespaces on its proxies are missing")).to_be_visible()
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_team_sees_the_limit_that_holds_and_what_lies_elsewhere(page: Page, team: Team, cleanup: None) -> None:
+    with other_pool("open", allowedNamespaces={"names": [team.name]}), dashboard(*team.flags) as served:
+        create(site("slowed.example", maxRequestsPerSecond=1))
+        banned, working = (team.lease(name, "open", target="slowed.example", keepsPace=True) for name in "ab")
+        team.report(banned, "Banned", httpStatus=403)
+        team.report(working, "OK", {"ok": 5})
+        page.goto(f"{served.url}#overview?q=slowed.example")
+        found = site_row(page, "slowed.example")
+        expect(cell(found, "Limit")).to_have_text("1/s in total")
+        expect(found).to_contain_text("1 banned")
+        elsewhere = f"This page has not read namespace {namespace()}."
+        expect(found).to_contain_text(f"The exits belong to another namespace. {elsewhere}")
+        pools = page.locator('[data-key="Pools"]')
+        expect(pools).to_contain_text(f"There are no pools in namespace {team.name}.")
+        expect(pools).to_contain_text(f"Your crawls use {namespace()}/open. {elsewhere}")
+        expect(pools).not_to_contain_text("forbidden")
+        expect(page.get_by_text("No problems found")).to_have_count(0)
+
+        # The pool eu is not open to the team. Then the user gets the verb lease on it, which other crawlers lack.
+        page.goto(f"{served.url}#why?namespace={team.name}&pool={namespace()}/eu")
+        expect(page.get_by_text(f'is not open to namespace "{team.name}"')).to_be_visible()
+        rule = {"apiGroups": ["crawl.example.com"], "resources": ["proxypools"], "verbs": ["lease"]}
+        create(
+            {
+                "apiVersion": "rbac.authorization.k8s.io/v1",
+                "kind": "Role",
+                "metadata": {"name": team.name},
+                "rules": [rule],
+            }
+        )
+        kubectl("create", "rolebinding", team.name, f"--role={team.name}", f"--serviceaccount={team.name}:crawler")
+        expect(page.get_by_role("status")).to_contain_text("this answer rests on your own permission")
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_user_whose_role_is_in_another_namespace_is_told_about_n(
+    page: Page, login: Login, team: Team, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with dashboard(*login("view", team.name)) as served:
+        wait_for("the hint on the terminal", lambda: "Choose another with -n" in capfd.readouterr().err)
+        page.goto(served.url)
+        expect(problem(page, f"You may read nothing in namespace {namespace()}")).to_contain_text("with -n")
+        expect(page.locator("#scope")).to_contain_text(f"namespace {namespace()}")
+        expect(page.get_by_role("group", name="Traffic cost today").locator("strong")).to_have_text("–")
+        for view in ["Overview", "Proxies", "History", "Usage", "Leases", "AutoScalers", "Why no proxy?"]:
+            page.get_by_label("Views").get_by_text(view).click()
+            expect(page).to_have_title(re.compile(re.escape(view)))
+            expect(page.get_by_text("start the dashboard with -n NAMESPACE")).to_be_visible()
+            expect(page.get_by_text(": forbidden.").first).to_be_visible()
+            expect(page.get_by_text(re.compile("^Reading |There are no|[Nn]o problem|No lease waits"))).to_have_count(0)
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_spent_budget_and_the_cost_of_probes_are_named(page: Page, url: str, owner: list[str], cleanup: None) -> None:
+    health = {"intervalSeconds": 1, "timeoutSeconds": 1}
+    template = {"spec": {"provider": "local", "maxLeases": 2, "healthCheck": health}}
+    with other_pool("thrifty", pricePerGB="1000", budgetPerDay="1", template=template):
+        create(lease("spender", "thrifty", target="dear.example"))
+        report_counts("spender", {"ok": 20, "bytes": 2_000_000})
+        kubectl("delete", "proxylease", "spender", "--ignore-not-found")
+        create(lease("broke", "thrifty", target="dear.example"), lease("siteless", "thrifty"))
+        page.goto(url)
+        expect(problem(page, "dear.example: Budget spent")).to_contain_text("raise the pool's budgetPerDay")
+        expect(problem(page, f"pool {namespace()}/thrifty grants no lease: BudgetSpent")).to_be_visible()
+        expect(page.get_by_role("main")).not_to_contain_text("suitable")
+        probes = re.compile(r"probes of pool thrifty use about \S+ a day, which costs")
+        expect(problem(page, probes)).to_contain_text("kubectl patch proxypool thrifty")
+        assert probes.search(subprocess.run(["kubectl", "px", "doctor", *owner], capture_output=True, text=True).stdout)
+        expect(page.get_by_role("group", name="Traffic cost today")).to_contain_text("probes add about")
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_each_pool_of_a_site_has_its_own_row_and_exits(page: Page, url: str, cleanup: None) -> None:
+    with other_pool("second", replicas=2):
+        create(*(lease(f"{pool}-{n}", pool, target="both.example") for pool in ["eu", "second"] for n in range(2)))
+        for name, result in {"eu-0": "Banned", "eu-1": "Banned", "second-0": "Banned", "second-1": "OK"}.items():
+            report(name, result, httpStatus=200 if result == "OK" else 403)
+        page.goto(f"{url}#sites?q=both.example")
+        expect(site_row(page, "both.example")).to_have_count(2)
+        for pool, exits, bans in [("eu", 3, 2), ("second", 2, 1)]:
+            found = site_row(page, "both.example").filter(has_text=f"{namespace()}/{pool}")
+            found.get_by_role("link", name="both.example", exact=True).click()
+            expect(cell(found, "Proxies that work there")).to_contain_text(f"{bans} banned")
+            expect(found.get_by_role("listitem")).to_have_count(exits)
+            expect(found.locator(".cooldown")).to_have_text([re.compile(r"until .*\d\d:\d\d:\d\d UTC")] * bans)
+        # The filter also reads the exits of rows that are not open.
+        proxy = administer("GET", "proxyleases/second-1")["status"]["proxy"]["name"]
+        expect(filter_by(page, f"both.example {proxy}")).to_have_text([re.compile(f"{namespace()}/second")])
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_the_on_call_finds_what_the_page_shows(page: Page, login: Login, cleanup: None) -> None:
+    on_call = login("crawl-lease-manager")
+    # The kubeconfig of the tests is that of a pod.
+    held = json.dumps(lease("of-pod", "eu", target="found.example"))
+    subprocess.run(["kubectl", "create", "--validate=false", "-f", "-"], input=held, text=True, check=True)
+    status = administer("GET", "proxyleases/of-pod")["status"]
+    proxy = status["proxy"]["name"]
+    subprocess.run(["kubectl", "px", "cool", proxy, "--for", "10m", *on_call], check=True)
+    with dashboard(*on_call) as served:
+        page.goto(f"{served.url}#leases")
+        holder = adjacent("crawler-0", f"ServiceAccount {namespace()}/crawler")
+        expect(cell(filter_by(page, f"serviceaccount {namespace()}/crawler"), "Holder")).to_have_text([holder])
+        page.goto(f"{served.url}#proxies")
+        expect(filter_by(page, f"{namespace()[2:]}/e")).to_have_count(3)
+        cooled = re.compile(rf"^{proxy}.*In cooldown.*all sites: cooldown until .*\d\d:\d\d:\d\d UTC")
+        for text in [
+            "cooldown",
+            f"http://{status['endpoint']['host']}:{status['endpoint']['port']}",
+            f"{namespace()}/{proxy}",
+        ]:
+            expect(filter_by(page, text)).to_have_text([cooled])
+        expect(filter_by(page, f'"{namespace()}/e"')).to_have_count(0)
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_the_end_of_a_machine_is_shown_with_its_cause(page: Page, url: str, owner: list[str]) -> None:
+    with other_pool("brief", replicas=1):
+        [name] = kubectl("get", "proxies", "-l", "crawl.example.com/pool=brief", "-o", "name").split()
+        name = name.split("/")[1]
+        subprocess.run(["kubectl", "delete", "proxy", name, *owner], check=True)
+        page.goto(f"{url}#history")
+        expect(cell(filter_by(page, name), "Cause")).to_contain_text("Deleted")
+
+
+LONG_ZONE = """
+const zone = "northamerica-northeast2-with-a-local-zone-in-a-distant-city-a";
+for (const pool of data.pools ?? []) pool.members.zones = {[`provider/${zone} (a-large-machine-type)`]: 3};
+for (const proxy of data.proxies ?? []) proxy.machine.zone = zone;
+"""
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_long_zone_stays_in_its_column(page: Page, url: str) -> None:
+    change_responses(page, LONG_ZONE)
+    for view in ["overview", "proxies"]:
+        page.goto(f"{url}#{view}")
+        expect(page).to_have_title(re.compile(view, re.IGNORECASE))
+        expect(page.get_by_text("northamerica").first).to_be_visible()
+        overflowing = "all => all.filter(it => it.scrollWidth > it.clientWidth).map(it => it.textContent)"
+        assert page.locator("td, .scroll").evaluate_all(overflowing) == []
 
 
 # Gives the page the data of a fleet that has no echo target, so that its exit IPs are unknown. It also gives it two
@@ -534,7 +842,7 @@ def test_unknown_exits_have_a_name_and_a_routine_wait_is_no_warning(page, url, c
 
 
 # Hides the sites from the page, because those of earlier tests may still count as running.
-NO_SITES = "if (data.summary) data.summary.sites = [];"
+NO_SITES = "if (data.sites) data.sites = [];"
 
 
 @pytest.mark.group("browsers")
@@ -557,10 +865,10 @@ function copiesOfFirst(rows, count) {
 }
 if (data.proxies) data.proxies = copiesOfFirst(data.proxies, 1000);
 if (data.leases) data.leases = copiesOfFirst(data.leases, 10000);
-if (data.summary) {
+if (data.sites) {
   // The level "ok" makes a site count as running. The page would fold idle ones away.
-  const sites = copiesOfFirst(data.summary.sites, 500);
-  data.summary.sites = sites.map((copy) => ({...copy, site: copy.name, level: "ok"}));
+  const sites = copiesOfFirst(data.sites, 500);
+  data.sites = sites.map((copy) => ({...copy, key: copy.name, site: copy.name, level: "ok"}));
 }
 """
 
@@ -599,18 +907,15 @@ def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
-def test_a_cloud_token_expires(page, url, cleanup):
+def test_a_cloud_token_expires(page, url):
     """The last test, because the operator leaves the cloud alone for some time afterwards."""
     faults = f"{os.environ['TEST_CLOUD']}/admin/faults"
     refusal = {"op": "get", "count": 1000, "fault": {"type": "fail", "with": "unauthorized"}}
     requests.post(faults, json=refusal).raise_for_status()
     try:
         page.goto(url)
-        found = problem(page, "provider local rejects the operator's credentials")
+        found = problem(page, re.compile("Provider localCredentialsRejected"))
         expect(found).to_contain_text("providers file")
-        # The pool has six slots, so the seventh lease waits.
-        create(*(lease(f"more-{n}", "eu") for n in range(7)))
-        expect(problem(page, f"Pool {namespace()}/eu is too small")).to_contain_text("Mend CredentialsRejected")
         found.get_by_role("link", name="Proxies").click()
         expect(row(page, "CredentialsRejected").first).to_contain_text("the credentials are not accepted")
     finally:

@@ -149,7 +149,10 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
     let unchecked = "not checked, because you may not create leases in fleet";
     px.wait_for_success("doctor -n fleet --as viewer", unchecked)
         .await;
-    let is_unchecked = |page: &Value| page["unchecked"] == json!([unchecked]);
+    let is_unchecked = |page: &Value| {
+        let mut notes = page["notes"].as_array().unwrap().iter();
+        notes.any(|note| note["message"] == unchecked && note["isUnchecked"] == true)
+    };
     let page = px.wait_for_page("-n fleet --as viewer", is_unchecked).await;
     assert_eq!(page["pools"][0]["grants"], Value::Null);
 

@@ -19,7 +19,7 @@ use kube::{Api, ResourceExt};
 use runtime_kit::decode::RawObject;
 use runtime_kit::{Clock, SystemClock};
 
-pub(crate) use self::records::Records;
+pub(crate) use self::records::{Dropped, Records};
 use crate::error::Error;
 use crate::existing::{NamespacedKind, enumerate};
 use crate::listing::Listing;

@@ -1,13 +1,15 @@
-//! Estimates what the probes of a pool cost in a day, for `pool create`, `doctor` and `top`.
+//! Estimates what the probes of a pool cost in a day, for `pool create`, `doctor`, `top` and the
+//! dashboard.
 
 use crawl_api::conditions::HEALTHY;
 use crawl_api::pool::{PRICED_HEALTHY_INTERVAL_SECONDS, ProxyPool};
 use crawl_api::proxy::{HealthCheck, Proxy};
+use crawl_api::usage::Money;
 use kube::ResourceExt;
 use runtime_kit::shell;
 use serde_json::json;
 
-use crate::finding::{Finding, Level, Remedy, Scope};
+use crate::finding::{Finding, Level, Remedy};
 use crate::numbers::{decimal_bytes, decimal_money};
 use crate::terminal::print_to_stderr;
 
@@ -36,10 +38,11 @@ impl<'a> ProbeCost<'a> {
     /// Estimates the traffic of a pool from its members among `proxies`. If it has fewer members
     /// than `size`, the missing ones count as healthy.
     pub(crate) fn new(pool: &'a ProxyPool, proxies: &[Proxy], size: usize) -> Self {
-        let scope = Scope::of_pool(pool);
+        let name = pool.name_any();
         let mut daily: Vec<_> = proxies
             .iter()
-            .filter(|proxy| Scope::of_proxy(proxy).group() == scope)
+            .filter(|proxy| proxy.metadata.namespace == pool.metadata.namespace)
+            .filter(|proxy| proxy.pool().is_some_and(|owner| owner.name == name))
             .map(|member| {
                 let measured = member.status.as_ref().and_then(|status| status.probe_bytes);
                 let healthy = member.condition(HEALTHY);
@@ -74,11 +77,13 @@ impl<'a> ProbeCost<'a> {
         }
     }
 
+    /// What the probes cost a day, if the pool has a price.
+    pub(crate) fn per_day(&self) -> Option<Money> {
+        Some(self.pool.traffic_price()?.for_bytes(self.bytes))
+    }
+
     fn describe(&self) -> String {
-        let cost = self
-            .pool
-            .traffic_price()
-            .map(|price| decimal_money(price.for_bytes(self.bytes)));
+        let cost = self.per_day().map(decimal_money);
         format!(
             "probes of pool {} use about {} a day{}",
             self.pool.name_any(),

@@ -2,7 +2,7 @@
 //! route of the page's API.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,35 +10,37 @@ use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions::REASON_SUCCESSFUL_RESCALE;
 use crawl_api::cooldown::ProxyCooldown;
 use crawl_api::lease::ProxyLease;
-use crawl_api::lease::denial::Reason;
 use crawl_api::lease_demand::LeaseDemand;
-use crawl_api::lease_review::LeaseReviewStatus;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::proxy_metrics::ProxyMetrics;
 use crawl_api::site::ProxySite;
+use crawl_api::usage::{NOW, PoolUsage};
+use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use runtime_kit::{Clock, SystemClock};
 use serde_json::{Value, json};
 use url::form_urlencoded;
 
-use super::dry_runs::{DryRunResults, DryRuns};
+use super::ends;
 use super::history::History;
-use super::leases::{self, Question};
-use super::overview;
-use super::source::{Access, Cached, Part, Reader, Source};
+use super::leases;
+use super::overview::{self, Overview};
+use super::problems::Explained;
+use super::proxies;
+use super::question::Question;
+use super::source::{Access, Part, Reader, Source, Trial};
 use super::trend::Trend;
 use super::usage::{Days, Usage};
-use crate::doctor::{lease_groups, read_api_service, read_leader};
+use crate::doctor::{Fleet, check_servers};
 use crate::error::Error;
-use crate::finding::remedies::denial_remedy;
-use crate::finding::{Finding, Remedy, Scope};
+use crate::finding::{Finding, Level, Scope, Topic};
 use crate::operator_namespace::OperatorNamespace;
 use crate::session::Session;
-use crate::site_limits::SiteLimits;
 use crate::summary::{Summaries, summarize};
+use crate::terminal::print_to_stderr;
 
 /// The time limit of a request without `--request-timeout`. An API that hangs must not stop the rest of the page.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,15 +66,35 @@ pub(super) struct Snapshot {
     pub(super) today: Days,
     /// The leases that wait for a proxy.
     pub(super) pending: Rc<Part<ProxyLease>>,
-    /// Whether the APIService of the lease API is available.
-    pub(super) api_service: Rc<Finding>,
-    /// Whether the operator has a working leader.
-    pub(super) leader: Rc<Finding>,
-    /// Whether each pool has granted a lease in its last dry run.
-    pub(super) dry_runs: DryRunResults,
 }
 
 impl Snapshot {
+    /// The objects that the doctor checks.
+    pub(super) fn fleet(&self) -> Fleet<'_> {
+        let may_list_proxies = self.proxies.access.is_read();
+        Fleet {
+            proxies: may_list_proxies.then_some(&self.proxies.objects[..]),
+            pools: &self.pools.objects,
+            endpoints: &self.endpoints.objects,
+            sites: &self.sites.objects,
+            scalers: &self.scalers.objects,
+        }
+    }
+
+    fn leasing_state(&self) -> LeasingState {
+        let pools = self.pools.objects.iter();
+        let of_pools = pools.map(|pool| (Scope::of_pool(pool), None));
+        let of_proxies = self.endpoints.objects.iter().map(|endpoint| {
+            let status = endpoint.status.as_ref();
+            let refusal = status.and_then(|status| status.reason.clone());
+            (Scope::of_endpoint(endpoint).group(), refusal)
+        });
+        LeasingState {
+            is_api_down: self.endpoints.access.is_unavailable(),
+            groups: of_pools.chain(of_proxies).collect(),
+        }
+    }
+
     pub(super) fn summarize(&self) -> Summaries {
         summarize_parts(&self.today, &self.sites, self.now)
     }
@@ -101,6 +123,14 @@ impl Snapshot {
     }
 }
 
+/// If this changes, earlier dry runs and answers of `why` no longer hold.
+#[derive(Clone, PartialEq)]
+struct LeasingState {
+    is_api_down: bool,
+    /// Each pool, and each reason for which its proxies refuse leases.
+    groups: BTreeSet<(Scope, Option<String>)>,
+}
+
 /// The sources of all data that the page shows, and the history that the dashboard has recorded.
 pub(super) struct Cluster {
     reader: Reader,
@@ -109,7 +139,6 @@ pub(super) struct Cluster {
     history: RefCell<History>,
     /// The speed of the crawls over time.
     trend: RefCell<Trend>,
-    dry_runs: DryRuns,
     /// The daily sums of all days that the server keeps.
     usage: Usage,
     /// Only today's sums, which are read more often.
@@ -125,8 +154,12 @@ pub(super) struct Cluster {
     sites: Source<ProxySite>,
     pending: Source<ProxyLease>,
     leases: Source<ProxyLease>,
-    api_service: Cached<Finding>,
-    leader: Cached<Finding>,
+    /// The leases of other namespaces on the proxies of those that were read.
+    pool_leases: Source<PoolUsage>,
+    /// The findings for which the doctor has to send requests.
+    doctor: Trial<LeasingState, Vec<Finding>>,
+    /// What `why` says about the leases that lack a proxy.
+    answers: Trial<(Vec<Question>, LeasingState), Vec<Explained>>,
 }
 
 impl Cluster {
@@ -147,7 +180,6 @@ impl Cluster {
             operator_namespace,
             history: RefCell::default(),
             trend: RefCell::default(),
-            dry_runs: DryRuns::default(),
             usage: Usage::of_all_days(),
             today: Usage::of_today(),
             pools: Source::all(),
@@ -161,14 +193,26 @@ impl Cluster {
             sites: Source::all(),
             pending: Source::all().with_fields(|_| "status.phase=Pending".to_owned()),
             leases: Source::all(),
-            api_service: Cached::new(),
-            leader: Cached::new(),
+            pool_leases: Source::all().with_fields(|_| format!("metadata.name={NOW}")),
+            doctor: Trial::new(),
+            answers: Trial::new(),
         }
     }
 
     pub(super) async fn overview(&self) -> Value {
         let snapshot = self.snapshot().await;
-        let mut page = overview::render(&snapshot, &self.history.borrow());
+        let clock = &self.reader.clock;
+        let ask_doctor = Box::pin(self.ask_doctor(&snapshot));
+        let state = snapshot.leasing_state();
+        let findings = self.doctor.get(clock, state.clone(), ask_doctor).await;
+        let overview = Overview::new(&snapshot, &findings);
+        let questions = overview.questions();
+        let mut answers = Rc::default();
+        if !questions.is_empty() {
+            let explain = Box::pin(self.explain(questions.clone()));
+            answers = self.answers.get(clock, (questions, state), explain).await;
+        }
+        let mut page = overview.render(&answers, &self.reader.session.namespace);
         page["trend"] = json!(self.trend.borrow().total);
         let session = &self.reader.session;
         page["cluster"] = json!({
@@ -179,19 +223,73 @@ impl Cluster {
         page
     }
 
+    /// Runs those checks of `kubectl px doctor` that send requests.
+    async fn ask_doctor(&self, snapshot: &Snapshot) -> Vec<Finding> {
+        let session = &self.reader.session;
+        let servers = Box::pin(async {
+            let home = self.operator_namespace.find(session).await;
+            let checked = Box::pin(check_servers(session, &home)).await;
+            (home, checked)
+        });
+        let limit = session.request_timeout.unwrap_or(REQUEST_TIMEOUT);
+        let Ok((home, (mut findings, can_lease))) = tokio::time::timeout(limit, servers).await
+        else {
+            let message = "not checked, because they do not answer in time";
+            return vec![Finding::new(Level::Note, "servers", message).about(Topic::Unchecked, [])];
+        };
+        let can_lease = can_lease && !snapshot.endpoints.access.is_unavailable();
+        let fleet = snapshot.fleet();
+        findings.extend(Box::pin(fleet.try_out(session, &home, can_lease)).await);
+        findings
+    }
+
+    /// Asks `why` each question. One that it does not answer, as for a viewer, is left out.
+    async fn explain(&self, questions: Vec<Question>) -> Vec<Explained> {
+        let answers = questions.into_iter().map(async |question| {
+            let answer = question.ask(&self.reader.session).await.ok()?;
+            Explained::new(question, &answer)
+        });
+        join_all(answers).await.into_iter().flatten().collect()
+    }
+
+    pub(super) async fn proxies(&self) -> Value {
+        json!({"proxies": proxies::rows(&self.snapshot().await)})
+    }
+
+    /// Answers `api/exits?SITE` with all proxies, and what was reported about them for that site.
+    pub(super) async fn exits(&self, query: &str) -> Value {
+        let mut fields = form_urlencoded::parse(query.as_bytes());
+        let (site, _) = fields.next().unwrap_or_default();
+        let rows = proxies::rows(&self.snapshot().await);
+        let exits: Vec<_> = rows.iter().map(|proxy| proxy.exit(&site)).collect();
+        json!({"site": site, "exits": exits})
+    }
+
+    pub(super) async fn ends(&self) -> Value {
+        ends::render(&self.snapshot().await)
+    }
+
+    pub(super) async fn scalers(&self) -> Value {
+        let snapshot = self.snapshot().await;
+        overview::scalers(&snapshot, &self.history.borrow())
+    }
+
     /// Answers `api/leases` with all leases. That is by far the largest list, so the overview
     /// leaves it out.
     pub(super) async fn leases(&self) -> Value {
-        let part = self.leases.get(&self.reader).await;
-        let rows: Vec<_> = part.objects.iter().map(leases::row).collect();
-        json!({"access": part.access, "leases": rows, "unreadable": part.unreadable})
+        let own = self.leases.get(&self.reader).await;
+        let mut on_pools = None;
+        if !own.access.covers_all() {
+            on_pools = Some(self.pool_leases.get(&self.reader).await);
+        }
+        leases::render(&own, on_pools.as_deref())
     }
 
     pub(super) async fn usage(&self, days: u8) -> Value {
         self.usage.read(&self.reader, days).await
     }
 
-    /// The traffic over time of the sites that the query names, each as `NAMESPACE/SITE`.
+    /// The traffic over time of the sites that the query names, each by the key of its row.
     pub(super) fn rates(&self, query: &str) -> Value {
         let trend = self.trend.borrow();
         let mut samples_by_site = BTreeMap::new();
@@ -202,23 +300,28 @@ impl Cluster {
         json!(samples_by_site)
     }
 
-    /// Answers "Why no proxy?" with a `LeaseReview`, the limits of the site, and remedies.
+    /// Answers "Why no proxy?" with the text of `kubectl px why`, and its verdict for each proxy.
     pub(super) async fn why(&self, question: Question) -> Value {
-        let mut session = self.reader.session.clone();
-        session.namespace.clone_from(&question.namespace);
-        match session.review(question.spec.clone()).await {
-            Ok(review) => {
-                let limits = Box::pin(SiteLimits::read(&session, &question.spec, &review)).await;
-                let remedies = remedies(&question, &review, &limits);
-                json!({"review": review, "limits": limits.explain(), "remedies": remedies})
-            },
+        match question.ask(&self.reader.session).await {
+            Ok(answer) => json!(answer),
             Err(error) if is_about_question(&error) => json!({"invalid": error.to_string()}),
             Err(error) => json!({"access": Access::of_error(&error)}),
         }
     }
 
+    /// Says on the terminal if the page will not show all namespaces, although none was named.
+    pub(super) async fn warn_of_narrow_scope(&self) {
+        let access = &self.sites.get(&self.reader).await.access;
+        if self.reader.all_namespaces && !access.covers_all() && !access.is_unavailable() {
+            print_to_stderr(&format!(
+                "You may not list across the cluster, so the page shows only namespace {} of your context. Choose another with -n NAMESPACE.",
+                self.reader.session.namespace
+            ));
+        }
+    }
+
     /// Keeps sampling the AutoScalers and the crawls for the charts, even while no page is open.
-    pub(super) async fn record_history(self: Rc<Self>) {
+    pub(super) async fn record_history(&self) {
         loop {
             tokio::join!(self.read_scalers(), self.read_crawls());
             tokio::time::sleep(RECORD_INTERVAL).await;
@@ -239,8 +342,7 @@ impl Cluster {
         let reader = &self.reader;
         let (today, sites) = tokio::join!(self.today.get(reader), self.sites.get(reader));
         // An outage must not look like a crawl that has stopped.
-        let is_down = |access: &Access| matches!(access, Access::Unavailable { .. });
-        if !is_down(&today.leased.access) && !is_down(&sites.access) {
+        if !today.leased.access.is_unavailable() && !sites.access.is_unavailable() {
             let now = reader.clock.now();
             let summaries = summarize_parts(&today, &sites, now);
             self.trend.borrow_mut().record(&summaries, now);
@@ -250,12 +352,6 @@ impl Cluster {
 
     async fn snapshot(&self) -> Snapshot {
         let reader = &self.reader;
-        let Reader { session, clock, .. } = reader;
-        let leader = Box::pin(async {
-            let namespace = self.operator_namespace.find(session).await;
-            read_leader(session, &namespace).await
-        });
-        let api_service = Box::pin(read_api_service(session));
         let (
             pools,
             proxies,
@@ -267,8 +363,6 @@ impl Cluster {
             cooldowns,
             (today, sites),
             pending,
-            api_service,
-            leader,
         ) = tokio::join!(
             self.pools.get(reader),
             self.proxies.get(reader),
@@ -280,19 +374,9 @@ impl Cluster {
             self.cooldowns.get(reader),
             self.read_crawls(),
             self.pending.get(reader),
-            self.api_service.get(clock, api_service),
-            self.leader.get(clock, leader),
         );
-        // While the lease API is down, dry runs would only repeat that.
-        let dry_runs = if matches!(endpoints.access, Access::Unavailable { .. }) {
-            DryRunResults::default()
-        } else {
-            let groups = lease_groups(&pools.objects, &proxies.objects, &endpoints.objects);
-            Box::pin(self.dry_runs.get(reader, groups, &endpoints.objects)).await
-        };
         Snapshot {
-            dry_runs,
-            now: clock.now(),
+            now: reader.clock.now(),
             pools,
             proxies,
             scalers,
@@ -304,8 +388,6 @@ impl Cluster {
             sites,
             today,
             pending,
-            api_service,
-            leader,
         }
     }
 }
@@ -314,46 +396,10 @@ fn summarize_parts(today: &Days, sites: &Part<ProxySite>, now: Timestamp) -> Sum
     summarize(&today.leased.objects, today.owned(), &sites.objects, now)
 }
 
-/// For each reason in the review, returns a remedy that names the pool, the site or a proxy. A
-/// remedy without such a name is left out, because the page already has the general remedy of each
-/// reason.
-fn remedies(
-    question: &Question,
-    review: &LeaseReviewStatus,
-    limits: &SiteLimits,
-) -> BTreeMap<&'static str, Remedy> {
-    let (pool_namespace, requested_pool) = question.pool().unzip();
-    let namespace = pool_namespace.unwrap_or(&question.namespace);
-    let pool = review.fallback_pool.as_deref().or(requested_pool);
-    let mut by_reason = BTreeMap::new();
-    for counted in &review.reasons {
-        let Some(reason) = Reason::named(&counted.reason) else {
-            continue;
-        };
-        let mut scope = Scope::group_of(namespace, pool);
-        // The remedy names one proxy as an example if there is no pool to name, or if that proxy is
-        // unhealthy.
-        if pool.is_none() || reason == Reason::Unhealthy {
-            scope.proxy = review
-                .proxies
-                .iter()
-                .find(|proxy| proxy.reason.as_deref() == Some(reason.name()))
-                .map(|example| example.proxy.name.clone());
-        }
-        let remedy = match limits.remedy(reason) {
-            Some(advice) => Remedy::from(advice),
-            None => denial_remedy(reason, &scope, question.spec.target.as_deref()),
-        };
-        if remedy.advice != reason.remedy() {
-            by_reason.insert(reason.name(), remedy);
-        }
-    }
-    by_reason
-}
-
 /// Whether the user's question is at fault: the server refuses a field of the review, or does not
 /// know its pool.
 fn is_about_question(error: &Error) -> bool {
     error.is_object_missing()
+        || matches!(error, Error::Usage(_))
         || matches!(error, Error::Request(kube::Error::Api(status)) if matches!(status.code, 400 | 422))
 }

@@ -5,100 +5,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crawl_api::conditions::find;
-use crawl_api::endpoint::Scheme;
-use crawl_api::lease::{LeasePhase, PoolRef, ProxyLease, ProxyLeaseSpec};
-use crawl_api::lease_review::LeaseReviewSpec;
+use crawl_api::lease::{LeasePhase, ProxyLease};
+use crawl_api::usage::{PoolLease, PoolUsage};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::{Value, json};
-use url::{Url, form_urlencoded};
 
-/// What the view "Why no proxy?" asks the server in a `LeaseReview`: why a crawler in `namespace`
-/// gets no lease like `spec`.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct Question {
-    pub(super) namespace: String,
-    pub(super) spec: LeaseReviewSpec,
-}
-
-impl Question {
-    /// Builds the question for a pool and a site, as a crawler would ask it that runs in the pool's
-    /// namespace and accepts every scheme.
-    pub(super) fn about(namespace: &str, pool: Option<&str>, site: Option<&str>) -> Self {
-        let pool_ref = pool.map(|name| PoolRef {
-            name: name.to_owned(),
-            namespace: None,
-        });
-        Self {
-            namespace: namespace.to_owned(),
-            spec: LeaseReviewSpec {
-                pool_ref,
-                selector: None,
-                target: site.map(str::to_owned),
-                schemes: vec![Scheme::Http, Scheme::Https, Scheme::Socks5],
-                only_limited_sites: None,
-            },
-        }
-    }
-
-    fn of_lease(lease: &ProxyLease) -> Self {
-        let ProxyLeaseSpec {
-            pool_ref,
-            selector,
-            target,
-            schemes,
-            ..
-        } = lease.spec.clone();
-        let domain = || lease.status.as_ref()?.target.clone();
-        Self {
-            namespace: lease.namespace().unwrap_or_default(),
-            spec: LeaseReviewSpec {
-                pool_ref,
-                selector,
-                target: target.as_deref().and_then(host_of).or_else(domain),
-                schemes,
-                only_limited_sites: None,
-            },
-        }
-    }
-
-    /// Reads `namespace=NAME&spec=JSON`.
-    pub(super) fn of_query(query: &str) -> Result<Self, String> {
-        let fields: BTreeMap<_, _> = form_urlencoded::parse(query.as_bytes()).collect();
-        let field = |name: &str| {
-            fields
-                .get(name)
-                .map(ToString::to_string)
-                .unwrap_or_default()
-        };
-        let namespace = field("namespace");
-        // The namespace becomes a part of the path of a request, so it must be checked.
-        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        if namespace.is_empty() || !namespace.chars().all(is_allowed) {
-            return Err(format!(
-                "{namespace:?} is not the name of a namespace: use lowercase letters, digits and dashes."
-            ));
-        }
-        let spec = serde_json::from_str(&field("spec"))
-            .map_err(|error| format!("This is not the spec of a LeaseReview: {error}."))?;
-        Ok(Self { namespace, spec })
-    }
-
-    /// The namespace and the name of the pool.
-    pub(super) fn pool(&self) -> Option<(&str, &str)> {
-        let PoolRef { name, namespace } = self.spec.pool_ref.as_ref()?;
-        let namespace = namespace.as_ref().unwrap_or(&self.namespace);
-        Some((namespace.as_str(), name.as_str()))
-    }
-}
-
-/// Reduces a lease's target to its host, because it may be a URL with a secret in its path or
-/// query.
-fn host_of(target: &str) -> Option<String> {
-    let address = target.split_once("://").map_or(target, |(_, rest)| rest);
-    let url = Url::parse(&format!("http://{address}")).ok()?;
-    url.host_str().map(str::to_owned)
-}
+use super::question::Question;
+use super::source::Part;
+use crate::finding::Scope;
 
 /// A group of leases that wait for the same kind of proxy.
 #[derive(Debug, Serialize)]
@@ -119,7 +34,49 @@ pub(super) fn waiters(pending: &[ProxyLease]) -> Vec<Waiters> {
     groups
 }
 
-/// The row of a lease in the view Leases.
+/// Answers `api/leases`. `on_pools` has the leases that other namespaces hold on the proxies of
+/// those that were read. It is `None` if `own` has all namespaces.
+pub(super) fn render(own: &Part<ProxyLease>, on_pools: Option<&Part<PoolUsage>>) -> Value {
+    let usages = on_pools.into_iter().flat_map(|part| &part.objects);
+    let of_others = usages
+        .filter_map(|usage| usage.status.as_ref()?.leases.as_ref())
+        .flatten()
+        .filter(|lease| !own.access.covers(&lease.namespace));
+    let rows = own
+        .objects
+        .iter()
+        .map(row)
+        .chain(of_others.map(foreign_row));
+    json!({
+        "access": own.access,
+        "accessToOthers": on_pools.map(|part| &part.access),
+        "leases": rows.collect::<Vec<_>>(),
+        "unreadable": own.unreadable,
+    })
+}
+
+/// The row of a lease of which only the owner of its pool knows.
+fn foreign_row(lease: &PoolLease) -> Value {
+    let holder = lease.holder.clone().unwrap_or_default();
+    let group = Scope::group_of(&lease.pool_namespace, lease.pool.as_deref());
+    let why = Question::about(&group, lease.site.as_deref());
+    json!({
+        "namespace": lease.namespace,
+        "name": lease.name,
+        "phase": lease.phase,
+        "pool": why.pool,
+        "site": lease.site,
+        "proxy": lease.proxy.as_ref().map(|name| format!("{}/{name}", group.namespace)),
+        "exitIP": lease.exit_ip,
+        "address": lease.proxy_host,
+        "pod": holder.pod_name,
+        "user": holder.username,
+        "acquired": lease.acquired_at,
+        "expires": lease.expires_at,
+        "why": (lease.phase != LeasePhase::Bound).then_some(&why),
+    })
+}
+
 pub(super) fn row(lease: &ProxyLease) -> Value {
     let status = lease.status.clone().unwrap_or_default();
     let holder = status.holder.unwrap_or_default();
@@ -130,14 +87,15 @@ pub(super) fn row(lease: &ProxyLease) -> Value {
         "name": lease.name_any(),
         "phase": status.phase,
         "reason": not_bound.map(|condition| &condition.reason),
-        "pool": why.pool().map(|(namespace, name)| format!("{namespace}/{name}")),
-        "site": why.spec.target,
+        "pool": why.pool,
+        "site": why.site,
         "session": lease.spec.session,
         "proxy": status.proxy.map(|proxy| format!("{}/{}", proxy.namespace, proxy.name)),
         "exitIP": status.exit_ip,
         "address": status.endpoint.map(|endpoint| endpoint.host),
-        "holder": holder.pod_name.unwrap_or(holder.username),
-        "created": lease.metadata.creation_timestamp,
+        "pod": holder.pod_name,
+        "user": holder.username,
+        "acquired": status.acquired_at.as_ref().or(lease.metadata.creation_timestamp.as_ref()),
         "expires": status.expires_at,
         "why": (status.phase != LeasePhase::Bound).then_some(&why),
     })

@@ -1,25 +1,22 @@
 //! `kubectl px dashboard`: a live, read-only web page of the fleet.
 //!
-//! [`cluster`] reads the objects, [`overview`] turns them into the data of the page, and [`server`] serves both. The files
-//! in `page` only display that data: the state of each site comes from [`crate::summary`], what else counts as a problem is
-//! decided in [`problems`], and [`causes`] leaves one problem for each cause.
+//! [`cluster`] reads the objects, [`overview`] turns them into the data of the page, and [`server`]
+//! serves both. The files in `page` only display that data. The dashboard diagnoses nothing itself:
+//! [`problems`] collects what the doctor, `why` and `autoscaler why` find.
 //!
 //! The page is plain JavaScript, so the build needs no Node.js. The dashboard polls, because watches would carry every
 //! renewal, and a stuck watch looks just like a quiet fleet.
 
-mod causes;
 mod cluster;
-mod crawls;
-mod dry_runs;
+mod ends;
 mod history;
 mod leases;
 mod overview;
 mod pools;
 mod problems;
 mod proxies;
-mod rates;
+mod question;
 mod server;
-mod shortage;
 mod sites;
 mod source;
 #[cfg(test)]
@@ -27,7 +24,6 @@ mod tests;
 mod trend;
 mod usage;
 
-use runtime_kit::plural::count;
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
 use std::rc::Rc;
@@ -44,7 +40,8 @@ use crate::terminal::{exit_code, print, print_to_stderr};
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
-  # Show all namespaces that you may read. Open the URL that it prints
+  # Show all namespaces, or only that of your context if you may not list across the cluster.
+  # Open the URL that it prints
   kubectl px dashboard
 
   # Show one namespace, on a port that you forward with ssh
@@ -56,7 +53,8 @@ pub(crate) struct Dashboard {
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
 
-    /// Show all namespaces that you may read. This is the default without --namespace.
+    /// Show all namespaces, which is the default without --namespace. What you may not list across
+    /// the cluster is shown for the namespace of your context only.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
 
@@ -103,7 +101,10 @@ impl Dashboard {
             "Open this URL. Whoever has it sees what you may see. Ctrl-C ends the dashboard.",
         );
         print(&format!("http://{address}/{}/\n", server.token()))?;
-        spawn_local(cluster.record_history());
+        spawn_local(async move {
+            cluster.warn_of_narrow_scope().await;
+            cluster.record_history().await;
+        });
         server.serve(listener).await
     }
 }

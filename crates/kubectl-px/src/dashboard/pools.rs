@@ -3,48 +3,44 @@
 
 use std::collections::BTreeMap;
 
-use crawl_api::autoscale::conditions::LEASES_SERVED;
-use crawl_api::conditions::{PROGRESSING, REASON_ROLLOUT_COMPLETE, find};
+use crawl_api::conditions::{PROGRESSING, REASON_ROLLOUT_COMPLETE};
 use crawl_api::lease_demand::LeaseDemandStatus;
 use crawl_api::names::ANNOTATION_PLACEMENT_MACHINE_TYPE;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Phase;
 use crawl_api::usage::{Money, day_of};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Resource, ResourceExt};
 use serde::Serialize;
 
 use super::cluster::Snapshot;
-use super::key;
-use super::leases::{Question, Waiters};
+use super::leases::Waiters;
 use super::proxies::ProxyRow;
-use super::shortage::reserved_slots;
-use super::sites::SiteRow;
-use crate::doctor::{account_failure, check_leasing};
-use crate::finding::{Level, Scope};
+use super::question::Question;
+use super::{key, sites};
+use crate::doctor::grants_leases;
+use crate::finding::{Finding, Scope};
+use crate::probe_cost::ProbeCost;
+use crate::summary::SiteSummary;
 use crate::top::machines::MachineCost;
 use crate::usage_rows::rows_since;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct PoolRow {
-    pub(super) namespace: String,
-    pub(super) name: String,
+    namespace: String,
+    name: String,
     /// What the ProxyPool says, if the user may read it.
-    pub(super) members: Option<Members>,
+    members: Option<Members>,
     pub(super) demand: Option<LeaseDemandStatus>,
-    /// The free slots that waiting leases do not get, because they are kept for other namespaces.
-    pub(super) reserved: i32,
-    /// Whether the last dry run of a lease was granted, if that is known.
+    /// Whether the doctor's last dry run of a lease was granted, if that is known.
     grants: Option<bool>,
-    pub(super) scaler: Option<Scaler>,
+    scaler: Option<Scaler>,
     /// The cost of today's traffic, as far as the user may read the usage.
     traffic_cost_today: f64,
+    /// Whether that has the traffic of all namespaces.
+    has_all_traffic: bool,
     /// What the row's button "Why no proxy?" asks.
     pub(super) why: Question,
-    /// Why the provider of a member creates no instances.
-    #[serde(skip)]
-    pub(super) account_failure: Option<String>,
 }
 
 impl PoolRow {
@@ -55,22 +51,15 @@ impl PoolRow {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Members {
+struct Members {
     ready: i32,
-    pub(super) desired: i32,
-    /// Whether the members come from a list of proxies, so that the pool cannot be scaled.
-    #[serde(skip)]
-    pub(super) listed: bool,
+    desired: i32,
     machine_cost: Option<MachineCost>,
+    /// What the probes cost a day, if the pool's traffic has a price.
+    probe_cost: Option<f64>,
     /// How many members each zone has, without those that are surplus or being deleted.
     zones: BTreeMap<String, usize>,
     update: Option<Update>,
-    /// Whether other namespaces may lease the members.
-    #[serde(skip)]
-    pub(super) is_shared: bool,
-    /// The `maxLeases` of each member.
-    #[serde(skip)]
-    pub(super) slots_each: i32,
 }
 
 /// A rolling update that is not complete.
@@ -84,13 +73,10 @@ struct Update {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Scaler {
-    pub(super) name: String,
+struct Scaler {
+    name: String,
     min: u32,
-    pub(super) max: u32,
-    /// The condition LeasesServed, while it is False.
-    #[serde(skip)]
-    pub(super) unserved: Option<Condition>,
+    max: u32,
 }
 
 /// The namespace and the name of a pool.
@@ -103,36 +89,38 @@ struct Readable {
     demand: Option<LeaseDemandStatus>,
 }
 
+/// `findings` are those of the doctor's dry runs.
 pub(super) fn rows(
     snapshot: &Snapshot,
     proxies: &[ProxyRow],
     waiters: &[Waiters],
-    sites: &[SiteRow],
+    crawls: &[SiteSummary],
+    findings: &[Finding],
 ) -> Vec<PoolRow> {
-    let mut failures = account_failures(snapshot);
     let traffic_costs = traffic_costs_today(snapshot);
+    let mut unusable = unusable_states(proxies);
     let mut rows = Vec::new();
-    for (pool_key, readable) in readable_pools(snapshot) {
-        let account_failure = failures.remove(&pool_key);
-        let (namespace, name) = pool_key;
+    for ((namespace, name), readable) in readable_pools(snapshot) {
         let Readable {
             members,
             mut demand,
         } = readable;
         let group = Scope::group_of(&namespace, Some(&name));
-        let mut reserved = 0;
-        if let Some(demand) = &mut demand {
-            use_states_of_proxies(demand, &group, proxies);
-            reserved = reserved_slots(members.as_ref(), demand);
+        // The demand calls even a dead proxy Starting until a probe succeeds, so the states of the
+        // view Proxies are better. The totals differ if the lists were read at different times.
+        if let Some(demand) = &mut demand
+            && let Some(states) = unusable.remove(&group)
+            && states.values().sum::<i32>() == demand.not_leasable.values().sum::<i32>()
+        {
+            demand.not_leasable = states;
         }
         let traffic_cost = traffic_costs.get(&group).copied();
         rows.push(PoolRow {
             traffic_cost_today: traffic_cost.unwrap_or_default().to_f64(),
+            has_all_traffic: snapshot.today.covers_pools_of(&namespace),
             scaler: scaler(snapshot, &namespace, &name),
-            why: question(&namespace, &name, waiters, sites),
-            grants: grants(snapshot, &group),
-            account_failure,
-            reserved,
+            why: question(snapshot, &group, waiters, crawls),
+            grants: grants_leases(findings, &group),
             namespace,
             name,
             members,
@@ -149,27 +137,13 @@ fn readable_pools(snapshot: &Snapshot) -> BTreeMap<PoolKey, Readable> {
     for pool in &snapshot.pools.objects {
         let zones = zones_by_pool.remove(&key(pool)).unwrap_or_default();
         let readable = by_pool.entry(key(pool)).or_default();
-        readable.members = Some(members(pool, zones));
+        readable.members = Some(members(snapshot, pool, zones));
     }
     for demand in &snapshot.demands.objects {
         let readable = by_pool.entry(key(demand)).or_default();
         readable.demand.clone_from(&demand.status);
     }
     by_pool
-}
-
-/// For each pool with a member whose provider creates no instances, the reason for that.
-fn account_failures(snapshot: &Snapshot) -> BTreeMap<PoolKey, String> {
-    let mut failures = BTreeMap::new();
-    for proxy in &snapshot.proxies.objects {
-        if let Some(reason) = account_failure(proxy)
-            && let Some(pool) = proxy.pool()
-        {
-            let (namespace, _) = key(proxy);
-            failures.insert((namespace, pool.name.clone()), reason.to_owned());
-        }
-    }
-    failures
 }
 
 fn traffic_costs_today(snapshot: &Snapshot) -> BTreeMap<Scope, Money> {
@@ -184,31 +158,16 @@ fn traffic_costs_today(snapshot: &Snapshot) -> BTreeMap<Scope, Money> {
     costs
 }
 
-/// Replaces the demand's counts of unusable proxies with the states that the view Proxies shows,
-/// because the demand calls even a dead proxy Starting until a probe succeeds. Nothing changes if
-/// the two lists were read at different times and their totals disagree.
-fn use_states_of_proxies(demand: &mut LeaseDemandStatus, pool: &Scope, proxies: &[ProxyRow]) {
-    let mut states = BTreeMap::new();
+/// For each pool, counts the proxies that are not ready by their state.
+fn unusable_states(proxies: &[ProxyRow]) -> BTreeMap<Scope, BTreeMap<String, i32>> {
+    let mut pools = BTreeMap::<_, BTreeMap<_, _>>::new();
     for proxy in proxies {
-        let is_member = proxy.namespace == pool.namespace && proxy.pool == pool.pool;
-        if is_member && proxy.state != Phase::Ready.as_str() {
+        if proxy.state != Phase::Ready.as_str() {
+            let states = pools.entry(proxy.group()).or_default();
             *states.entry(proxy.state.clone()).or_default() += 1;
         }
     }
-    if states.values().sum::<i32>() == demand.not_leasable.values().sum::<i32>() {
-        demand.not_leasable = states;
-    }
-}
-
-/// Whether the last dry run of a lease from this pool was granted, if that is known.
-fn grants(snapshot: &Snapshot, pool: &Scope) -> Option<bool> {
-    let outcome = snapshot
-        .dry_runs
-        .outcomes
-        .iter()
-        .find(|(group, _)| group == pool)?;
-    let finding = check_leasing(std::slice::from_ref(outcome), &[]).pop()?;
-    (!finding.is_unchecked()).then_some(finding.level == Level::Ok)
+    pools
 }
 
 /// Counts the members in each zone, by the namespace and the name of their pool. A zone is written
@@ -247,21 +206,20 @@ fn update(pool: &ProxyPool) -> Option<Update> {
     })
 }
 
-fn members(pool: &ProxyPool, zones: BTreeMap<String, usize>) -> Members {
+fn members(snapshot: &Snapshot, pool: &ProxyPool, zones: BTreeMap<String, usize>) -> Members {
     let status = if pool.has_status() {
         pool.status.as_ref()
     } else {
         None
     };
+    let probes = ProbeCost::new(pool, &snapshot.proxies.objects, 0);
     Members {
         ready: status.map_or(0, |status| status.ready_replicas),
         desired: status.map_or_else(|| pool.replicas(), |status| status.desired_replicas),
-        listed: pool.list_secret().is_some(),
         machine_cost: MachineCost::of(pool),
+        probe_cost: probes.per_day().map(Money::to_f64),
         zones,
         update: update(pool),
-        is_shared: pool.allows_other_namespaces(),
-        slots_each: pool.spec.template.spec.max_leases,
     }
 }
 
@@ -274,26 +232,28 @@ fn scaler(snapshot: &Snapshot, namespace: &str, pool: &str) -> Option<Scaler> {
             && target.name == pool
     });
     let scaler = scalers.min_by_key(|scaler| scaler.spec.dry_run)?;
-    let status = scaler.status.as_ref();
-    let served = status.and_then(|status| find(&status.conditions, LEASES_SERVED));
     Some(Scaler {
         name: scaler.name_any(),
         min: scaler.spec.min_replicas,
         max: scaler.spec.max_replicas,
-        unserved: served.filter(|served| served.status == "False").cloned(),
     })
 }
 
 /// Guesses what the pool's crawlers want: what its waiting leases ask for, or else a lease for its
-/// first site, or else any lease.
-fn question(namespace: &str, pool: &str, waiters: &[Waiters], sites: &[SiteRow]) -> Question {
-    let wanted = waiters
+/// worst crawl, or else any lease.
+fn question(
+    snapshot: &Snapshot,
+    pool: &Scope,
+    waiters: &[Waiters],
+    crawls: &[SiteSummary],
+) -> Question {
+    let of_waiters = waiters.iter().map(|group| group.why.clone());
+    let of_crawls = crawls
         .iter()
-        .map(|group| &group.why)
-        .find(|why| why.pool() == Some((namespace, pool)));
-    let site = sites
-        .iter()
-        .find(|site| site.namespace == namespace && site.pool.as_deref() == Some(pool));
-    let guess = wanted.cloned().or_else(|| site.map(SiteRow::question));
-    guess.unwrap_or_else(|| Question::about(namespace, Some(pool), None))
+        .filter(|crawl| crawl.pool == pool.pool)
+        .map(|crawl| sites::question(snapshot, crawl));
+    of_waiters
+        .chain(of_crawls)
+        .find(|why| why.group() == *pool)
+        .unwrap_or_else(|| Question::about(pool, None))
 }

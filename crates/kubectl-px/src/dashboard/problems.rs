@@ -1,142 +1,125 @@
-//! Collects the problems that the dashboard shows as cards: APIs that cannot be read, the findings
-//! of `kubectl px doctor` and `kubectl px autoscaler why`, bans, and pools with too few proxies.
+//! Collects the problems that the dashboard shows as cards. Their words are those of `kubectl px
+//! doctor`, `why` and `autoscaler why`, so that the page cannot contradict these commands. It adds
+//! only what they are not asked about: what cannot be read, which leases lack a proxy, and
+//! cooldowns without a crawl.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
-use crawl_api::autoscale::conditions::{LEASES_SERVED, REASON_WINDOW_TOO_SHORT};
+use crawl_api::autoscale::conditions::REASON_WINDOW_TOO_SHORT;
+use crawl_api::lease::denial::Reason;
+use crawl_api::lease_demand::LeaseDemandStatus;
+use crawl_api::target::domain_of;
+use runtime_kit::plural::count;
 use serde::Serialize;
 
-use super::causes::{self, Link};
-use super::cluster::Snapshot;
-use super::leases::{Question, Waiters};
-use super::pools::PoolRow;
-use super::sites::{self, SiteRow};
+use super::overview::Overview;
+use super::question::Question;
 use super::source::Access;
-use super::{count, crawls, key, rates, shortage};
+use super::{key, sites};
 use crate::autoscaler::why::describe_problem;
-use crate::doctor::{check_fleet, check_leasing, unreadable_object};
+use crate::finding::remedies::denial_remedy;
 use crate::finding::{Finding, Level, Remedy, Scope, Topic};
-use crate::summary::{SiteSummary, State};
+use crate::summary::{Severity, SiteSummary};
+use crate::why::Answer;
 
-/// The most groups of waiting leases that get a card. Each site has its own group, and the view Leases shows all of them.
-const MAX_WAITING_GROUPS: usize = 3;
+/// The most sites in the same state that get a card each. A broad crawl can have the same problem
+/// with hundreds of sites, and their cards must not hide other problems.
+const MAX_SITES_ALIKE: usize = 3;
 
 /// One card of the page: what is wrong, why, and what to do.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Problem {
-    pub(super) level: Level,
-    pub(super) title: String,
-    pub(super) cause: String,
-    /// The other problems that follow from this one.
-    pub(super) effects: Vec<String>,
-    pub(super) remedy: Option<Remedy>,
-    /// How the problem relates to others, so that `causes` can merge them.
-    #[serde(skip)]
-    pub(super) link: Option<Link>,
-    /// The view with the details, and the text for its filter.
+    level: Level,
+    title: String,
+    /// The namespace and the pool of a crawl, because several can have the same title.
+    crawler: Option<String>,
+    cause: String,
+    remedy: Option<Remedy>,
+    /// The view with the details, and the text that its rows must have.
     view: Option<(&'static str, String)>,
     /// What the card's button "Why no proxy?" asks.
-    pub(super) why: Option<Question>,
-    /// The state of the sites, if the problem comes from their summary. Then `cause` is a verdict, and includes the advice.
-    pub(super) state: Option<State>,
-}
-
-/// The most cards for one kind of problem. A broad crawl can have the same problem with hundreds of
-/// sites, and their cards must not hide other problems.
-pub(super) const MAX_OF_ONE_KIND: usize = 3;
-
-/// Returns a `card` for each of the first [`MAX_OF_ONE_KIND`] items. If there are more, `summary`
-/// makes one further card from their number.
-pub(super) fn first_few<T>(
-    mut items: impl Iterator<Item = T>,
-    card: impl FnMut(T) -> Problem,
-    summary: impl FnOnce(usize) -> Problem,
-) -> Vec<Problem> {
-    let mut problems: Vec<_> = items.by_ref().take(MAX_OF_ONE_KIND).map(card).collect();
-    let more = items.count();
-    if more > 0 {
-        problems.push(summary(more));
-    }
-    problems
+    why: Option<Question>,
+    /// Whether `cause` is the verdict about a crawl, which includes the advice.
+    is_verdict: bool,
 }
 
 impl Problem {
-    pub(super) fn new(level: Level, title: impl Into<String>, cause: impl Into<String>) -> Self {
+    fn new(level: Level, title: impl Into<String>, cause: impl Into<String>) -> Self {
         Self {
             level,
             title: title.into(),
+            crawler: None,
             cause: cause.into(),
-            effects: Vec::new(),
             remedy: None,
-            link: None,
             view: None,
             why: None,
-            state: None,
+            is_verdict: false,
         }
     }
 
-    pub(super) fn of_finding(title: impl Into<String>, finding: Finding) -> Self {
-        Self {
-            remedy: finding.remedy,
-            ..Self::new(finding.level, title, finding.message)
-        }
-    }
-
-    pub(super) fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
+    fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
         self.remedy = Some(remedy.into());
         self
     }
 
-    pub(super) fn link(mut self, link: Link) -> Self {
-        self.link = Some(link);
-        self
-    }
-
-    pub(super) fn view(mut self, view: &'static str, filter: impl Into<String>) -> Self {
-        self.view = Some((view, filter.into()));
-        self
-    }
-
-    pub(super) fn why(mut self, question: Question) -> Self {
-        self.why = Some(question);
+    fn view(mut self, view: &'static str, text: impl Into<String>) -> Self {
+        self.view = Some((view, text.into()));
         self
     }
 }
 
-/// Returns one card for each cause of a problem. Failures come before warnings.
+/// What `why` says about the leases of a [`Question`].
+pub(super) struct Explained {
+    question: Question,
+    /// The lines that say what keeps the proxies from the leases, and what to do.
+    reasons: String,
+}
+
+impl Explained {
+    /// Returns `None` if proxies are free, because the question is then not that of the leases.
+    pub(super) fn new(question: Question, answer: &Answer) -> Option<Self> {
+        // The summary of the crawl comes before the reasons, and the table of sites has it already.
+        let lines = answer.text.lines();
+        let reasons: Vec<_> = lines.skip_while(|it| !it.starts_with("A lease ")).collect();
+        (answer.review.free == 0 && !reasons.is_empty()).then(|| Self {
+            question,
+            reasons: reasons.join("\n"),
+        })
+    }
+}
+
+/// Returns the cards. Failures come before warnings. `namespace` is that of the session.
 pub(super) fn find(
-    snapshot: &Snapshot,
-    summaries: &[SiteSummary],
-    pools: &[PoolRow],
-    sites: &[SiteRow],
-    waiters: &[Waiters],
+    overview: &Overview<'_>,
+    answers: &[Explained],
+    namespace: &str,
 ) -> Vec<Problem> {
-    let mut problems = unavailable(snapshot);
-    problems.extend(doctor_problems(snapshot));
-    problems.extend(crawls::problems(summaries, snapshot));
-    problems.extend(sites::problems(sites, summaries, snapshot.now));
-    for pool in pools {
-        problems.extend(shortage::problems(pool, sites, &snapshot.scalers.access));
-    }
-    problems.extend(rates::problems(&snapshot.sites.objects));
-    let groups = waiters
+    let mut problems = unread(overview, namespace);
+    // `unread` says if the lease API is down, and knows that sooner than the doctor's last check.
+    let mut findings: Vec<_> = overview
+        .findings
         .iter()
-        .filter_map(|group| waiting_without_demand(group, pools));
-    problems.extend(groups.take(MAX_WAITING_GROUPS));
-    for scaler in &snapshot.scalers.objects {
-        problems.extend(scaler_problems(scaler, pools));
-    }
-    problems.retain(|problem| problem.level >= Level::Warn);
-    let mut problems = causes::merge(problems);
+        .filter(|finding| finding.level >= Level::Warn && finding.topic != Topic::LeaseApi)
+        .collect();
+    findings.sort_by_key(|finding| finding.topic);
+    problems.extend(findings.into_iter().map(finding_card));
+    problems.extend(crawl_cards(&overview.summaries.sites));
+    problems.extend(unserved(overview).iter().map(|group| group.card(answers)));
+    problems.extend(cooldown_cards(overview));
+    let scalers = &overview.snapshot.scalers.objects;
+    problems.extend(scalers.iter().flat_map(scaler_cards));
     problems.sort_by_key(|problem| Reverse(problem.level));
     problems
 }
 
-/// Returns the problems for resources that cannot be read. If a whole server is down, it gets one
-/// card for all its resources.
-fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
-    let kubernetes = snapshot.kubernetes_parts();
+/// Returns the cards for resources that cannot be read. If a whole server is down, or all is
+/// forbidden, there is one card for that.
+fn unread(overview: &Overview<'_>, namespace: &str) -> Vec<Problem> {
+    let kubernetes = overview.snapshot.kubernetes_parts();
+    let lease_api = overview.snapshot.lease_parts();
     if let Some(cause) = outage_message(&kubernetes) {
         let problem = Problem::new(Level::Fail, "The cluster cannot be read", cause);
         let remedy = Remedy::run(
@@ -145,11 +128,17 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
         );
         return vec![problem.remedy(remedy)];
     }
+    let mut all = kubernetes.iter().chain(&lease_api);
+    if all.all(|(_, access)| matches!(access, Access::Forbidden { .. })) {
+        let title = format!("You may read nothing in namespace {namespace}");
+        let problem = Problem::new(Level::Fail, title, "So nothing was checked.");
+        let remedy = "Start the dashboard with -n and a namespace in which you have a role, such as view or crawl-leaser";
+        return vec![problem.remedy(remedy)];
+    }
     let mut problems = Vec::new();
     let mut of_working_servers = kubernetes.to_vec();
-    let lease_api = snapshot.lease_parts();
     match outage_message(&lease_api) {
-        Some(cause) => problems.push(lease_api_outage(cause, &snapshot.api_service)),
+        Some(cause) => problems.push(lease_api_outage(cause, &overview.findings)),
         None => of_working_servers.extend(lease_api),
     }
     for (resource, access) in of_working_servers {
@@ -169,10 +158,7 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
 /// unavailable and none was read. A forbidden resource shows nothing, because kube-apiserver refuses
 /// it without asking the server.
 fn outage_message(resources: &[(&str, &Access)]) -> Option<String> {
-    let is_any_read = resources
-        .iter()
-        .any(|(_, access)| matches!(access, Access::Read { .. }));
-    if is_any_read {
+    if resources.iter().any(|(_, access)| access.is_read()) {
         return None;
     }
     resources.iter().find_map(|(_, access)| match access {
@@ -181,163 +167,189 @@ fn outage_message(resources: &[(&str, &Access)]) -> Option<String> {
     })
 }
 
-/// The problem that lease-apiserver is down. If the check of its APIService has failed too, that
-/// finding says more than the `cause`, which is the error of a request.
-fn lease_api_outage(cause: String, api_service: &Finding) -> Problem {
-    let title = "The lease API is unavailable, so crawlers get no new leases";
-    if api_service.level == Level::Fail {
-        return Problem::of_finding(title, api_service.clone());
+/// The card for an outage of lease-apiserver. If the doctor has noticed it too, its finding says
+/// more than the `cause`, which is the error of a request.
+fn lease_api_outage(cause: String, findings: &[Finding]) -> Problem {
+    let title = "The lease API is unavailable, so crawlers get no new leases".to_owned();
+    let failure = findings
+        .iter()
+        .find(|finding| finding.topic == Topic::LeaseApi && finding.level == Level::Fail);
+    match failure {
+        Some(finding) => Problem {
+            title,
+            ..finding_card(finding)
+        },
+        None => Problem::new(Level::Fail, title, cause)
+            .remedy("Check that lease-apiserver runs, and look at its logs"),
     }
-    Problem::new(Level::Fail, title, cause)
-        .remedy("Check that lease-apiserver runs, and look at its logs")
 }
 
-/// Returns the problems that the checks of `kubectl px doctor` find. Checks that have passed are
-/// among them, and [`find`] removes those by their level.
-fn doctor_problems(snapshot: &Snapshot) -> Vec<Problem> {
-    let Snapshot {
-        pools,
-        proxies,
-        scalers,
-        leader,
-        ..
-    } = snapshot;
-    let mut problems = vec![Problem::of_finding(
-        "The operator has no working leader",
-        Finding::clone(leader),
-    )];
-    let unreadable = [&proxies.unreadable, &pools.unreadable, &scalers.unreadable];
-    for message in unreadable.into_iter().flatten() {
-        let finding = unreadable_object(message.clone());
-        problems.push(Problem::of_finding("An object cannot be read", finding));
+/// The card for a finding of the doctor. It links to the proxies that the finding concerns.
+fn finding_card(finding: &Finding) -> Problem {
+    let filter = match finding.affected.as_slice() {
+        [] => None,
+        [only] if only.pool.is_some() || only.proxy.is_some() => Some(only.to_string()),
+        _ => Some(String::new()),
+    };
+    let mut title = finding.subject.clone();
+    if let Some(first) = title.get_mut(..1) {
+        first.make_ascii_uppercase();
     }
-    for finding in &snapshot.dry_runs.admission {
-        problems.push(Problem::of_finding(
-            "Admission refuses leases",
-            finding.clone(),
-        ));
+    Problem {
+        remedy: finding.remedy.clone(),
+        view: filter.map(|filter| ("proxies", filter)),
+        ..Problem::new(finding.level, title, &finding.message)
     }
+}
 
-    let mut findings = check_fleet(&proxies.objects, &pools.objects);
-    findings.extend(check_leasing(
-        &snapshot.dry_runs.outcomes,
-        &snapshot.endpoints.objects,
-    ));
-    // In the order of topics, causes come before their effects.
-    findings.sort_by_key(|finding| finding.topic);
-    problems.extend(findings.into_iter().map(fleet_problem));
+/// Returns a card for each crawl in trouble, with the verdict of `why`. `crawls` must be sorted by
+/// level and state.
+fn crawl_cards(crawls: &[SiteSummary]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for alike in crawls.chunk_by(|a, b| (a.state, a.level) == (b.state, b.level)) {
+        let first = &alike[0];
+        let level = match first.level {
+            Severity::Ok | Severity::Idle => continue,
+            Severity::Warn => Level::Warn,
+            Severity::Fail => Level::Fail,
+        };
+        if alike.len() > MAX_SITES_ALIKE {
+            let title = format!("{} crawls: {}", alike.len(), first.title);
+            let cause = format!("This is one of them: {}", first.verdict);
+            problems.push(Problem::new(level, title, cause).view("sites", first.title));
+            continue;
+        }
+        for crawl in alike {
+            let title = format!("{}: {}", crawl.site, crawl.title);
+            let mut problem = Problem::new(level, title, &crawl.verdict);
+            let pool = sites::group_of(crawl).filter(|group| group.pool.is_some());
+            let through = pool
+                .map(|pool| format!(", pool {pool}"))
+                .unwrap_or_default();
+            problem.crawler = Some(format!("namespace {}{through}", crawl.namespace));
+            problem.remedy = crawl.command.as_ref().map(|it| Remedy::run("Run", it));
+            problems.push(problem.view("sites", &crawl.site));
+        }
+    }
+    for problem in &mut problems {
+        problem.is_verdict = true;
+    }
     problems
 }
 
-/// Makes the card for a finding about proxies or pools. If it concerns only one of them, the card
-/// links to that one.
-fn fleet_problem(finding: Finding) -> Problem {
-    let title = headline(&finding);
-    let link = Link::of_finding(&finding);
-    let filter = match finding.affected.as_slice() {
-        [only] if only.pool.is_some() || only.proxy.is_some() => only.to_string(),
-        _ => String::new(),
-    };
-    Problem::of_finding(title, finding)
-        .link(link)
-        .view("proxies", filter)
+/// Leases that wait for a proxy or were denied one: those of a pool, or else a group of waiting
+/// leases whose pool the user cannot see.
+pub(super) struct Unserved<'a> {
+    pub(super) why: &'a Question,
+    leases: i32,
+    denial_reasons: Option<&'a BTreeMap<String, i32>>,
 }
 
-/// The sentences that say where no dry run has shown whether leases are granted.
-pub(super) fn unchecked(snapshot: &Snapshot) -> Vec<String> {
-    check_leasing(&snapshot.dry_runs.outcomes, &[])
-        .into_iter()
-        .filter(Finding::is_unchecked)
-        .map(|finding| finding.message)
+/// The number of leases that lack a proxy of the pool. A crawl that has exits keeps a spare lease
+/// waiting for as long as it could be faster, which is no shortage.
+fn lacking_leases(demand: &LeaseDemandStatus) -> i32 {
+    let scaling = demand.for_scaling;
+    let unsuited = demand.need_own_exit.unwrap_or(0) + demand.fit_no_proxy.unwrap_or(0);
+    scaling.waiting + scaling.denied + scaling.denied_in_cooldown + unsuited
+        - demand.spare.unwrap_or(0)
+}
+
+/// Returns the leases without a proxy, the largest group first. It leaves out those of a crawl that
+/// has failed, because the card of that crawl says why.
+pub(super) fn unserved<'a>(overview: &'a Overview<'_>) -> Vec<Unserved<'a>> {
+    let mut groups = Vec::new();
+    let mut counted = BTreeSet::new();
+    for pool in &overview.pools {
+        if let Some(demand) = &pool.demand {
+            counted.insert(pool.scope());
+            groups.push(Unserved {
+                why: &pool.why,
+                leases: lacking_leases(demand),
+                denial_reasons: Some(&demand.denial_reasons),
+            });
+        }
+    }
+    for waiters in &overview.waiters {
+        if !counted.contains(&waiters.why.group()) {
+            groups.push(Unserved {
+                why: &waiters.why,
+                leases: waiters.leases,
+                denial_reasons: None,
+            });
+        }
+    }
+    let failed = failed_crawls(overview);
+    groups.retain(|group| {
+        let site = group.why.site.as_deref().map(domain_of);
+        group.leases > 0 && !site.is_some_and(|site| failed.contains(&(group.why.group(), site)))
+    });
+    groups.sort_by_key(|group| Reverse(group.leases));
+    groups
+}
+
+impl Unserved<'_> {
+    fn card(&self, answers: &[Explained]) -> Problem {
+        let group = self.why.group();
+        let wanted = match &group.pool {
+            Some(_) => format!("of {}", group.describe()),
+            None => format!("in namespace {}", group.namespace),
+        };
+        let title = format!("No proxy {wanted} for {}", count(self.leases, "lease"));
+        let reasons = self.denial_reasons.into_iter().flatten();
+        let most_frequent = reasons.max_by_key(|(_, leases)| **leases);
+        let denial = most_frequent.and_then(|(name, _)| Reason::named(name));
+        let answer = answers.iter().find(|answer| answer.question == *self.why);
+        let mut problem = match (answer, denial) {
+            (Some(answer), _) => Problem::new(Level::Warn, title, &answer.reasons),
+            (None, Some(reason)) => {
+                let cause = format!(
+                    "Most were denied for {}: {}.",
+                    reason.name(),
+                    reason.meaning()
+                );
+                Problem::new(Level::Warn, title, cause).remedy(denial_remedy(reason, &group, None))
+            },
+            (None, None) => Problem::new(Level::Warn, title, "They wait, or were denied.")
+                .remedy("Ask \"Why no proxy?\" with their namespace and site. The role view is not enough for that"),
+        };
+        problem.why = Some(self.why.clone());
+        problem
+    }
+}
+
+/// The pool and the site of each crawl that has failed.
+fn failed_crawls<'a>(overview: &'a Overview<'_>) -> BTreeSet<(Scope, &'a str)> {
+    let crawls = overview.summaries.sites.iter();
+    crawls
+        .filter(|crawl| crawl.level == Severity::Fail)
+        .filter_map(|crawl| Some((sites::group_of(crawl)?, crawl.site.as_str())))
         .collect()
 }
 
-/// The title of the card for a finding.
-fn headline(finding: &Finding) -> String {
-    let subject = &finding.subject;
-    let first = finding.affected.first();
-    let group = first.filter(|first| first.proxy.is_none());
-    let group_name = group.map(Scope::describe).unwrap_or_default();
-    let title = match finding.topic {
-        Topic::RejectedCredentials => {
-            return format!(
-                "The cloud of {subject} rejects the operator's credentials: they have expired or are wrong"
-            );
-        },
-        Topic::Provider => return format!("The operator cannot manage the instances of {subject}"),
-        Topic::Unleasable | Topic::NoLease | Topic::Cooldown if group.is_some() => {
-            return format!("Crawlers get no lease from {group_name}");
-        },
-        Topic::MissingMembers => return format!("Not all members of {group_name} are ready"),
-        Topic::Rollout => return format!("The rollout of {group_name} has stopped"),
-        Topic::BanReplacement => {
-            return format!("New addresses do not help {group_name} against a ban");
-        },
-        Topic::List => return format!("The list of {group_name} is not fully used"),
-        Topic::MissingFallback => return format!("A fallback of {group_name} does not exist"),
-        Topic::UnlimitedFallback => return format!("The fallback {group_name} has no budget"),
-        Topic::BudgetSpent => return format!("The daily budget of {group_name} is spent"),
-        Topic::AllowedNamespaces => {
-            return format!("The allowedNamespaces of {group_name} are invalid");
-        },
-        Topic::Other if group.is_some() => return format!("Something is wrong with {group_name}"),
-        Topic::Unleasable | Topic::NoLease | Topic::Cooldown => "Proxies cannot be leased",
-        Topic::NotProvisioned => "Proxies have no instance or address",
-        Topic::Unhealthy => "Proxies fail their health checks",
-        Topic::Readiness if finding.level == Level::Fail => "No proxy is ready",
-        Topic::Readiness => "Some proxies are not ready",
-        Topic::Withheld | Topic::Postponed => "The operator holds back new instances",
-        Topic::Correlated => "Many proxies fail for the same reason",
-        Topic::PausedPool => "A pool is paused",
-        Topic::OutdatedLogins => "Machines do not know which leases have ended",
-        Topic::Open => "Proxies can be used without a password",
-        Topic::Unchecked | Topic::Other => subject,
-    };
-    title.to_owned()
-}
-
-/// Returns a problem for waiting leases that no `LeaseDemand` counts, because they name no pool, or
-/// one that the user cannot see.
-fn waiting_without_demand(group: &Waiters, pools: &[PoolRow]) -> Option<Problem> {
-    let Waiters { why, leases } = group;
-    let mut counted = pools.iter().filter(|pool| pool.demand.is_some());
-    if counted.any(|pool| why.pool() == Some((pool.namespace.as_str(), pool.name.as_str()))) {
-        return None;
+/// Returns a card for each site for which most of a pool is in cooldown, unless a crawl has a card
+/// for that. The crawl may have ended, or belong to a namespace that the user cannot read.
+fn cooldown_cards(overview: &Overview<'_>) -> Vec<Problem> {
+    let failed = failed_crawls(overview);
+    let mut problems = Vec::new();
+    for pair in &overview.pools_at_sites {
+        let site = pair.site.as_str();
+        if pair.in_cooldown > pair.exits / 2 && !failed.contains(&(pair.group.clone(), site)) {
+            let title = format!("{site}: most exits are in cooldown");
+            let problem = Problem::new(Level::Warn, title, pair.describe_cooldowns());
+            let remedy = denial_remedy(Reason::InCooldown, &pair.group, Some(site));
+            problems.push(problem.remedy(remedy).view("sites", site));
+        }
     }
-    let title = format!(
-        "No proxy for {} in namespace {}",
-        count(*leases, "lease"),
-        why.namespace
-    );
-    let cause = match why.pool() {
-        Some((namespace, name)) => {
-            format!("Crawlers wait for pool {namespace}/{name}, whose demand this page cannot see.")
-        },
-        None => "Crawlers wait for proxies without naming a pool.".to_owned(),
-    };
-    let problem = Problem::new(Level::Warn, title, cause)
-        .remedy("Click \"Why no proxy?\" to see what keeps each proxy from these leases")
-        .view("leases", "Pending")
-        .why(why.clone());
-    Some(problem)
+    problems
 }
 
-/// Returns a problem for each condition of an AutoScaler that needs the user's attention.
-fn scaler_problems(scaler: &AutoScaler, pools: &[PoolRow]) -> Vec<Problem> {
+/// Returns a card for each condition to which `autoscaler why` draws attention.
+fn scaler_cards(scaler: &AutoScaler) -> Vec<Problem> {
     let (namespace, name) = key(scaler);
-    let has_demand = pools.iter().any(|pool| {
-        pool.demand.is_some()
-            && pool.namespace == namespace
-            && pool.name == scaler.spec.target_ref.name
-    });
     let mut problems = Vec::new();
     for condition in scaler.status.iter().flat_map(|status| &status.conditions) {
         // This is only advice about a window that the user has chosen, and may stay for good.
         if condition.reason == REASON_WINDOW_TOO_SHORT {
-            continue;
-        }
-        // The pool's own card already says why its crawlers wait.
-        if condition.type_ == LEASES_SERVED && has_demand {
             continue;
         }
         let Some((cause, advice)) = describe_problem(condition) else {

@@ -1,5 +1,5 @@
-//! Builds the dashboard's row for each proxy: its health, its machine, its slots, and how each site
-//! treats its exit.
+//! Builds the dashboard's row for each proxy: its health, its machine, its slots, its cooldowns, and
+//! how each site treats its exit.
 //!
 //! Crawlers may read ProxyEndpoints and not Proxies, and some users the other way round. Either
 //! object is enough for a row.
@@ -17,11 +17,12 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::cluster::Snapshot;
 use super::key;
 use crate::doctor::next_proxy_step;
-use crate::finding::Remedy;
+use crate::finding::{Remedy, Scope};
 use crate::top::{OTHER_SITES, success_percent};
 
 /// Stands for the site of a cooldown without a target. No host has this name.
@@ -30,11 +31,11 @@ pub(super) const ALL_SITES: &str = "(all sites)";
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ProxyRow {
-    pub(super) namespace: String,
+    namespace: String,
     name: String,
     #[serde(skip)]
     uid: String,
-    pub(super) pool: Option<String>,
+    pool: Option<String>,
     #[serde(rename = "exitIP")]
     exit_ip: Option<String>,
     /// Where clients connect.
@@ -50,7 +51,9 @@ pub(super) struct ProxyRow {
     created: Option<Timestamp>,
     /// From the ProxyEndpoint.
     slots: Option<Slots>,
-    /// How each site treats the exit, by the name of the site.
+    /// How each site treats the exit, by the name of the site. Only the cooldowns are sent with the
+    /// row, because a proxy may have reports for hundreds of sites.
+    #[serde(rename = "cooldowns", serialize_with = "serialize_cooldowns")]
     pub(super) sites: BTreeMap<String, Cell>,
 }
 
@@ -60,12 +63,23 @@ struct Health {
     #[serde(skip)]
     phase: Phase,
     /// The condition that explains the phase.
-    condition: Option<Condition>,
+    condition: Option<Explanation>,
     /// What happens next, unless the proxy simply works.
+    #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<Remedy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     next_time: Option<Timestamp>,
     country: Option<String>,
     latency_milliseconds: Option<i64>,
+}
+
+/// What the page shows of a condition.
+#[derive(Debug, Serialize)]
+struct Explanation {
+    #[serde(rename = "type")]
+    type_: String,
+    reason: String,
+    message: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -93,7 +107,7 @@ struct Slots {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Cell {
     #[serde(flatten)]
-    pub(super) totals: RequestTotals,
+    totals: RequestTotals,
     /// The percentage of requests that succeeded.
     success: Option<i64>,
     /// The name of the last block page.
@@ -102,18 +116,17 @@ pub(super) struct Cell {
     refusal_status: Option<i32>,
     /// The cooldown that ends last. One for all namespaces takes precedence over one for a single
     /// namespace.
+    #[serde(skip)]
     pub(super) cooldown: Option<Cooldown>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Cooldown {
-    pub(super) reason: CooldownReason,
-    pub(super) until: Timestamp,
-    /// The time until then, in words.
-    left: String,
+    reason: CooldownReason,
+    until: Timestamp,
     /// Set if it applies only to the leases of this other namespace.
-    pub(super) only_for: Option<String>,
+    only_for: Option<String>,
 }
 
 pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
@@ -141,7 +154,7 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
         row.state = row.compute_state();
         for exit in row.cooldown_keys() {
             for cooldown in cooldowns.get(&exit).into_iter().flatten() {
-                row.add_cooldown(cooldown, snapshot.now);
+                row.add_cooldown(cooldown);
             }
         }
         finished.push(row);
@@ -166,6 +179,27 @@ fn cooldowns_by_exit(snapshot: &Snapshot) -> HashMap<String, Vec<&ProxyCooldown>
 }
 
 impl ProxyRow {
+    pub(super) fn group(&self) -> Scope {
+        Scope::group_of(&self.namespace, self.pool.as_deref())
+    }
+
+    /// The proxy as a tile in the grid of exits of a site. Of a cooldown for that site and one for
+    /// all sites, it has the one that ends later.
+    pub(super) fn exit(&self, site: &str) -> Value {
+        let cells = [ALL_SITES, site].map(|site| self.sites.get(site));
+        let cooldowns = cells.iter().flatten().flat_map(|cell| &cell.cooldown);
+        json!({
+            "namespace": self.namespace,
+            "name": self.name,
+            "pool": self.pool,
+            "exitIP": self.exit_ip,
+            "address": self.address.as_ref().filter(|_| self.exit_ip.is_none()),
+            "state": self.state,
+            "reports": self.sites.get(site),
+            "cooldown": cooldowns.max_by_key(|cooldown| cooldown.until),
+        })
+    }
+
     fn fill_from_endpoint(&mut self, endpoint: &ProxyEndpoint) {
         let status = endpoint.status.clone().unwrap_or_default();
         self.uid.clone_from(&endpoint.spec.proxy_uid);
@@ -232,7 +266,7 @@ impl ProxyRow {
     }
 
     /// Puts a cooldown into the cell of its site, unless the cell has one that takes precedence.
-    fn add_cooldown(&mut self, cooldown: &ProxyCooldown, now: Timestamp) {
+    fn add_cooldown(&mut self, cooldown: &ProxyCooldown) {
         let status = cooldown.status.clone().unwrap_or_default();
         let only_for = cooldown.namespace().filter(|own| *own != self.namespace);
         // A shared cooldown covers only the proxies of its own namespace, and this proxy is in
@@ -246,7 +280,6 @@ impl ProxyRow {
         let candidate = Cooldown {
             reason: status.reason,
             until: cooldown.spec.until.0,
-            left: time_left(cooldown.spec.until.0, now),
             only_for,
         };
         // A cooldown for all namespaces wins, and otherwise the one that ends later.
@@ -261,18 +294,15 @@ impl ProxyRow {
     }
 }
 
-/// Writes the time until `until`, such as `40 s` or `3 min`. The grid of exits and the problem
-/// above it both use this, so they agree.
-pub(super) fn time_left(until: Timestamp, now: Timestamp) -> String {
-    let seconds = until.duration_since(now).as_secs().max(1);
-    let in_units = |unit: i64| (seconds + unit / 2) / unit;
-    // Each unit is used up to 90 seconds, 90 minutes and 48 hours.
-    match seconds {
-        ..90 => format!("{seconds} s"),
-        90..5400 => format!("{} min", in_units(60)),
-        5400..172_800 => format!("{} h", in_units(3600)),
-        _ => format!("{} days", in_units(86_400)),
-    }
+/// Writes the cooldown of each site that has one.
+fn serialize_cooldowns<S: serde::Serializer>(
+    sites: &BTreeMap<String, Cell>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let cooldowns = sites
+        .iter()
+        .filter_map(|(site, cell)| Some((site, cell.cooldown.as_ref()?)));
+    serializer.collect_map(cooldowns)
 }
 
 fn machine(proxy: &Proxy) -> Option<Machine> {
@@ -313,7 +343,11 @@ fn health(proxy: &Proxy) -> Health {
     };
     Health {
         phase: proxy.phase(),
-        condition: explaining_condition(proxy).cloned(),
+        condition: explaining_condition(proxy).map(|condition| Explanation {
+            type_: condition.type_.clone(),
+            reason: condition.reason.clone(),
+            message: condition.message.clone(),
+        }),
         next_time: next.as_ref().and_then(|next| next.at),
         next: next.map(|next| next.action),
         country: status.and_then(|status| status.country.clone()),

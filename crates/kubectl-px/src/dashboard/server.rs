@@ -20,7 +20,7 @@ use tokio::task::spawn_local;
 use uuid::Uuid;
 
 use super::cluster::Cluster;
-use super::leases::Question;
+use super::question::Question;
 use crate::terminal::print_warning;
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -34,11 +34,11 @@ const FILES: [(&str, &str, &str); 16] = [
     ("app.js", SCRIPT, include_str!("page/app.js")),
     ("chart.js", SCRIPT, include_str!("page/chart.js")),
     ("dom.js", SCRIPT, include_str!("page/dom.js")),
+    ("ends.js", SCRIPT, include_str!("page/ends.js")),
     ("exits.js", SCRIPT, include_str!("page/exits.js")),
     ("leases.js", SCRIPT, include_str!("page/leases.js")),
     ("overview.js", SCRIPT, include_str!("page/overview.js")),
     ("proxies.js", SCRIPT, include_str!("page/proxies.js")),
-    ("reasons.js", SCRIPT, include_str!("page/reasons.js")),
     ("scalers.js", SCRIPT, include_str!("page/scalers.js")),
     ("sites.js", SCRIPT, include_str!("page/sites.js")),
     ("usage.js", SCRIPT, include_str!("page/usage.js")),
@@ -127,6 +127,10 @@ impl Server {
         match path {
             "api/overview" => json(&self.cluster.overview().await),
             "api/leases" => json(&self.cluster.leases().await),
+            "api/proxies" => json(&self.cluster.proxies().await),
+            "api/exits" => json(&self.cluster.exits(query).await),
+            "api/ends" => json(&self.cluster.ends().await),
+            "api/scalers" => json(&self.cluster.scalers().await),
             "api/rates" => json(&self.cluster.rates(query)),
             "api/usage" => json(&self.cluster.usage(query.parse().unwrap_or(0)).await),
             "api/why" => match Question::of_query(query) {

@@ -31,6 +31,11 @@ const MAX_REUSE: Duration = Duration::from_secs(20);
 /// The pause before a forbidden list of all namespaces is tried again, so that it does not fill the audit log.
 const FORBIDDEN_FOR: Duration = Duration::from_mins(1);
 
+/// How long the result of a [`Trial`] is reused.
+const TRIAL_REUSE: Duration = Duration::from_secs(30);
+/// The shorter time that applies if its subject has changed.
+const CHANGED_TRIAL_REUSE: Duration = Duration::from_secs(10);
+
 /// What every list needs: the connection, the namespaces to read, and the time.
 pub(super) struct Reader {
     pub(super) session: Session,
@@ -44,8 +49,7 @@ pub(super) struct Reader {
 pub(super) enum Access {
     Read {
         time: Timestamp,
-        /// The user's namespace, if only that was read because a list of all namespaces is
-        /// forbidden.
+        /// The one namespace that was read, because the user has named it or may not list all.
         only: Option<String>,
     },
     Forbidden {
@@ -64,6 +68,18 @@ impl Access {
         } else {
             Self::Unavailable { message }
         }
+    }
+
+    pub(super) fn is_read(&self) -> bool {
+        matches!(self, Self::Read { .. })
+    }
+
+    pub(super) fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Unavailable { .. })
+    }
+
+    pub(super) fn covers_all(&self) -> bool {
+        matches!(self, Self::Read { only: None, .. })
     }
 
     /// Whether an object of this namespace would be in the list.
@@ -107,6 +123,44 @@ impl<T> Cached<T> {
         let reuse = (ended.saturating_sub(started) * REUSE_FACTOR).clamp(self.min_reuse, MAX_REUSE);
         *last = Some((ended + reuse, Rc::clone(&value)));
         value
+    }
+}
+
+/// The result of requests that are too costly for each update of the page, such as dry runs. `S`
+/// is their subject, which is what the result depends on.
+pub(super) struct Trial<S, T> {
+    /// When the last trial ended, its subject, and its result.
+    last: Mutex<Option<(Duration, S, Rc<T>)>>,
+}
+
+impl<S: PartialEq, T> Trial<S, T> {
+    pub(super) fn new() -> Self {
+        Self {
+            last: Mutex::new(None),
+        }
+    }
+
+    /// Awaits `run` only if the last result is too old.
+    pub(super) async fn get(
+        &self,
+        clock: &dyn Clock,
+        subject: S,
+        run: impl Future<Output = T>,
+    ) -> Rc<T> {
+        let mut last = self.last.lock().await;
+        if let Some((ended, last_subject, result)) = last.as_ref() {
+            let reuse = if *last_subject == subject {
+                TRIAL_REUSE
+            } else {
+                CHANGED_TRIAL_REUSE
+            };
+            if clock.elapsed() < *ended + reuse {
+                return Rc::clone(result);
+            }
+        }
+        let result = Rc::new(run.await);
+        *last = Some((clock.elapsed(), subject, Rc::clone(&result)));
+        result
     }
 }
 
@@ -170,7 +224,7 @@ where
                 result => return result,
             }
         }
-        let only = reader.all_namespaces.then(|| session.namespace.clone());
+        let only = Some(session.namespace.clone());
         self.list(reader, session.api(), only).await
     }
 

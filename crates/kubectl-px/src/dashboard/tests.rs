@@ -2,23 +2,28 @@
 //! of [`fleet`], and looks at the result, mostly at the cards of the problems.
 //! tests/e2e/test_dashboard.py tests the page in a browser.
 
+use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
-use crawl_api::lease::denial::{LeaseDenial, Reason};
 use jiff::{SignedDuration, Timestamp};
+use runtime_kit::SteppedClock;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::cluster::Snapshot;
-use super::dry_runs::DryRunResults;
 use super::history::History;
-use super::leases::{self, Question};
-use super::overview;
-use super::source::{Access, Part};
+use super::leases;
+use super::overview::{self, Overview};
+use super::problems::Explained;
+use super::proxies;
+use super::question::Question;
+use super::source::{Access, Part, Trial};
 use super::trend::Trend;
 use super::usage::Days;
-use crate::doctor::DryRunOutcome;
-use crate::finding::{Finding, Level, Scope};
+use crate::finding::Level;
+use crate::lease::label_selector::parse_selector;
+use crate::why::Answer;
 
 const NO_PROBLEMS: [&str; 0] = [];
 
@@ -37,6 +42,23 @@ fn part<K: DeserializeOwned>(objects: impl IntoIterator<Item = Value>) -> Rc<Par
         objects: serde_json::from_value(objects.into_iter().collect()).unwrap(),
         unreadable: Vec::new(),
     })
+}
+
+/// A resource that was read only in the namespace `fleet`.
+fn only_in_fleet<K: Clone>(part: &Part<K>) -> Rc<Part<K>> {
+    Rc::new(Part {
+        access: Access::Read {
+            time: at(10),
+            only: Some("fleet".to_owned()),
+        },
+        objects: part.objects.clone(),
+        unreadable: Vec::new(),
+    })
+}
+
+fn forbidden<K>() -> Rc<Part<K>> {
+    let message = String::new();
+    unread(&Access::Forbidden { message })
 }
 
 /// A resource that could not be read, for this reason.
@@ -67,7 +89,6 @@ fn fleet() -> Snapshot {
             &status,
         )
     };
-    let fine = Rc::new(Finding::new(Level::Ok, "", ""));
     Snapshot {
         now: at(10),
         pools: part([]),
@@ -81,16 +102,13 @@ fn fleet() -> Snapshot {
         sites: part([]),
         today: crawls([]),
         pending: part([]),
-        api_service: Rc::clone(&fine),
-        leader: fine,
-        dry_runs: DryRunResults::default(),
     }
 }
 
 /// Today's usage of namespace fleet. Each item alters the activity of a healthy crawl of shop.example.
 fn crawls(changes: impl IntoIterator<Item = Value>) -> Days {
     let activity = changes.into_iter().map(|changes| {
-        let mut activity = json!({"site": "shop.example", "poolNamespace": "fleet", "pool": "eu", "pagesPerSecond": 9,
+        let mut activity = json!({"namespace": "fleet", "site": "shop.example", "poolNamespace": "fleet", "pool": "eu", "pagesPerSecond": 9,
             "secondsSincePage": 1, "leases": 4, "proxies": 4, "workingProxies": 4});
         let changes = changes.as_object().unwrap().clone();
         activity.as_object_mut().unwrap().extend(changes);
@@ -132,9 +150,15 @@ fn ban(exit: u32) -> Value {
     ban_in(exit, "fleet", true)
 }
 
-/// The JSON of the overview, without any recorded history.
+/// The JSON of the overview, without the findings and answers that take requests.
 fn page(snapshot: &Snapshot) -> Value {
-    overview::render(snapshot, &History::default())
+    Overview::new(snapshot, &[]).render(&[], "fleet")
+}
+
+/// The tiles of a site's exits.
+fn exits(snapshot: &Snapshot, site: &str) -> Vec<Value> {
+    let rows = proxies::rows(snapshot);
+    rows.iter().map(|proxy| proxy.exit(site)).collect()
 }
 
 /// The cards of the page, each as `TITLE | CAUSE`.
@@ -161,9 +185,8 @@ fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
     let status = json!({"total": requests, "sites": [site]});
     snapshot.metrics =
         part(["eu-1", "eu-2"].map(|name| object(name, &json!({"proxyUID": "u"}), &status)));
-    let page = page(&snapshot);
     assert_eq!(
-        page["proxies"][0]["sites"]["shop.example"]["block"],
+        exits(&snapshot, "shop.example")[0]["reports"]["block"],
         "aws-waf"
     );
     assert_eq!(problems(&snapshot), NO_PROBLEMS);
@@ -191,7 +214,7 @@ fn a_site_is_a_problem_when_it_bans_more_than_half_of_a_pool() {
     assert_eq!(
         problems(&snapshot),
         [
-            "shop.example bans 3 of 4 exits of pool fleet/eu | These exits are in cooldown, and the first returns in 11 min."
+            "shop.example: most exits are in cooldown | In cooldown for shop.example: 3 of 4 exits of pool fleet/eu."
         ]
     );
     // The card stays if the crawl has another problem, or if its bans are in another pool.
@@ -200,104 +223,81 @@ fn a_site_is_a_problem_when_it_bans_more_than_half_of_a_pool() {
         json!({"pool": "us", "bannedProxies": 3}),
     ] {
         snapshot.today = crawls([other]);
-        assert!(problems(&snapshot).concat().contains("bans 3 of 4 exits"));
+        assert!(problems(&snapshot).concat().contains("3 of 4 exits"));
     }
+    snapshot.today = crawls([json!({"bannedProxies": 3})]);
+    let found = problems(&snapshot);
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(found[0].starts_with("shop.example: Mostly banned"));
     snapshot.now = at(21);
     snapshot.today = crawls([]);
     assert_eq!(problems(&snapshot), NO_PROBLEMS, "one has ended");
 }
 
+/// The crawl uses the pool `us`, whose row must not stand for the bans of `eu`.
 #[test]
-fn many_banning_sites_are_summed_up() {
-    let bans = (0..10).flat_map(|site| {
-        (1..=3).map(move |exit| {
-            let mut ban = ban(exit);
-            ban["spec"]["target"] = json!(format!("{site}.example"));
-            ban
-        })
-    });
+fn the_cooldowns_of_another_pool_get_a_row_of_their_own() {
     let mut snapshot = fleet();
-    snapshot.cooldowns = part(bans);
-    let found = problems(&snapshot);
-    // Three of the ten sites get a card each, and the other seven share one.
-    assert_eq!(found.len(), 4, "{found:?}");
-    assert!(found[3].contains("7 more sites"), "{found:?}");
+    snapshot.cooldowns = part([ban(1)]);
+    for (pool, pools) in [("eu", json!(["eu"])), ("us", json!(["us", "eu"]))] {
+        snapshot.today = crawls([json!({"pool": pool})]);
+        let page = page(&snapshot);
+        let rows = page["sites"].as_array().unwrap().iter();
+        assert_eq!(
+            rows.map(|row| row["pool"].clone()).collect::<Value>(),
+            pools
+        );
+    }
 }
 
-/// A shared cooldown of the namespace team covers only that team's own proxies, so it does not count for our pool.
-/// One that is not shared keeps the team's leases from our exits, so the card asks its question from there.
+/// A shared cooldown of the namespace team covers only that team's own proxies, so it does not
+/// count for our pool. One that is not shared keeps the team's leases from our exits.
 #[test]
-fn cooldowns_of_another_namespace_count_only_if_they_are_for_its_leases() {
+fn a_proxy_shows_the_cooldowns_that_apply_to_it() {
+    let mut for_all_sites = ban(3);
+    for_all_sites["spec"]["target"].take();
     let mut snapshot = fleet();
-    snapshot.cooldowns = part((1..=3).map(|exit| ban_in(exit, "team", true)));
-    assert_eq!(problems(&snapshot), NO_PROBLEMS);
-    snapshot.cooldowns = part([ban(1), ban_in(2, "team", false), ban_in(3, "team", false)]);
-    assert!(problems(&snapshot)[0].ends_with("only to crawlers in team."));
-    let why = &page(&snapshot)["problems"][0]["why"];
-    assert_eq!(why["namespace"], "team");
+    snapshot.cooldowns = part([
+        ban_in(1, "team", true),
+        ban_in(2, "team", false),
+        for_all_sites,
+    ]);
+    let rows = json!(proxies::rows(&snapshot));
+    assert_eq!(rows[0]["cooldowns"], json!({}));
+    assert_eq!(rows[1]["cooldowns"]["shop.example"]["onlyFor"], "team");
+    assert_eq!(rows[2]["cooldowns"]["(all sites)"]["until"], json!(at(23)));
     assert_eq!(
-        why["spec"]["poolRef"],
-        json!({"name": "eu", "namespace": "fleet"})
+        exits(&snapshot, "a.example")[2]["cooldown"]["until"],
+        json!(at(23))
     );
 }
 
 #[test]
-fn a_shortage_names_the_limit_that_is_reached() {
-    // The pool has 8 slots on 4 proxies. Each row changes its demand, and has words of the one
-    // card.
-    for (status, words) in [
-        (
-            json!({"active": 8, "waiting": 2, "denied": 1}),
-            "too small: no proxy for 3 leases | Crawlers want 11 leases, and the pool has 8 slots",
-        ),
-        (
-            json!({"active": 4, "waiting": 1, "largestTargetWanted": 5}),
-            "too small: no proxy for 1 lease | Crawlers want 5 leases for one site",
-        ),
-        (
-            json!({"active": 8, "waiting": 1, "notLeasable": {"Unhealthy": 2}}),
-            "too few usable proxies: no proxy for 1 lease | Not usable: 2 Unhealthy.",
-        ),
-        (
-            json!({"denied": 1, "denialReasons": {"AboveFairShare": 1}}),
-            "is not full: no proxy for 1 lease | Recently denied: 1 AboveFairShare.",
-        ),
-        (
-            json!({"active": 8, "waiting": 9, "notLeasable": {"Cordoned": 1}}),
-            "too small: no proxy for 9 leases",
-        ),
-        (
-            json!({"waiting": 1, "leasable": 0, "capacity": 0, "notLeasable": {"Starting": 4}}),
-            "too few usable proxies",
-        ),
-        (
-            json!({"active": 1, "waiting": 3, "largestTargetWanted": 4, "proxiesWantedWithCooldown": 7}),
-            "Cooldowns in pool fleet/eu hold back 3 leases",
-        ),
-        (
-            json!({"deniedInCooldown": 2}),
-            "Cooldowns in pool fleet/eu hold back 2 leases",
-        ),
-        (
-            json!({"waiting": 9, "largestTargetWanted": 9, "forScaling": {
-                "waiting": 0, "denied": 0, "deniedInCooldown": 9, "largestTargetWanted": 0, "largestTargetWantedWithCooldown": 9,
-            }}),
-            "Cooldowns in pool fleet/eu hold back 9 leases",
-        ),
-        (
-            json!({"fitNoProxy": 1}),
-            "no suitable proxy for 1 lease | No proxy allows the site",
-        ),
-        (
-            json!({"needOwnExit": 1}),
-            "no suitable proxy for 1 lease | A session",
-        ),
+fn leases_without_a_proxy_get_one_card_with_the_answer_of_why() {
+    for (status, leases) in [
+        (json!({"active": 8, "waiting": 2, "denied": 1}), "3 leases"),
+        (json!({"deniedInCooldown": 2}), "2 leases"),
+        (json!({"fitNoProxy": 1}), "1 lease"),
+        (json!({"needOwnExit": 1}), "1 lease"),
     ] {
         let mut snapshot = fleet();
         snapshot.demands = part([demand(&status)]);
-        let found = problems(&snapshot);
-        assert_eq!(found.len(), 1, "{found:?}");
-        assert!(found[0].contains(words), "{found:?}");
+        let overview = Overview::new(&snapshot, &[]);
+        let answer = Answer {
+            text: "The crawl is healthy.\n\nA lease can get 0 of 4 proxies.\n".to_owned(),
+            review: serde_json::from_value(json!({"free": 0})).unwrap(),
+        };
+        let explain = |question| Explained::new(question, &answer).unwrap();
+        let answers: Vec<_> = overview.questions().into_iter().map(explain).collect();
+        let page = overview.render(&answers, "fleet");
+        let [card] = &page["problems"].as_array().unwrap()[..] else {
+            panic!("{page}");
+        };
+        assert_eq!(
+            card["title"],
+            format!("No proxy of pool fleet/eu for {leases}")
+        );
+        assert_eq!(card["cause"], "A lease can get 0 of 4 proxies.");
     }
 }
 
@@ -324,7 +324,7 @@ fn a_limit_is_no_problem_unless_leases_escape_a_ceiling() {
     ]);
     assert_eq!(
         problems(&snapshot),
-        ["Leases escape the ceiling of c.example | \
+        ["Sites | \
              fleet/c.example has a ceiling, but 2 leases keep no pace, so no rate and no ceiling binds them",]
     );
 }
@@ -349,7 +349,7 @@ fn a_steady_crawl_gives_a_steady_line_that_survives_an_empty_list() {
         }))
     };
     trend.record(&fleet().summarize(), time(30));
-    assert_eq!(json!(trend.sites["fleet/shop.example"]), line(9.0));
+    assert_eq!(json!(trend.sites["fleet/shop.example/fleet/eu"]), line(9.0));
     assert_eq!(json!(trend.total), line(18.0));
     // After ten minutes without a speed, the sites are forgotten.
     trend.record(&fleet().summarize(), time(700));
@@ -357,7 +357,7 @@ fn a_steady_crawl_gives_a_steady_line_that_survives_an_empty_list() {
 }
 
 /// The failing sites have one card, whether there is one or 500 of them. The second card is that of the banning
-/// shop, and the pool's cooldowns are merged into it.
+/// shop.
 #[test]
 fn a_failing_site_has_one_card_and_many_with_the_same_state_share_one() {
     let dead = |number: i32| {
@@ -366,48 +366,66 @@ fn a_failing_site_has_one_card_and_many_with_the_same_state_share_one() {
     };
     let mut snapshot = fleet();
     snapshot.cooldowns = part((1..=3).map(ban));
-    snapshot.demands = part([demand(&json!({"deniedInCooldown": 2}))]);
     let others = [
         json!({"bannedProxies": 3}),
         json!({"site": "healthy.example"}),
     ];
-    for (sites, title) in [(1, "0.example: Host fails"), (500, "500 sites: Host fails")] {
+    for (sites, title) in [
+        (1, "0.example: Host fails"),
+        (500, "500 crawls: Host fails"),
+    ] {
         snapshot.today = crawls((0..sites).map(dead).chain(others.clone()));
         let found = problems(&snapshot);
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].starts_with(title), "{found:?}");
         assert!(found[1].starts_with("shop.example: Mostly banned"));
-        let effects = &page(&snapshot)["problems"][1]["effects"];
-        assert_eq!(
-            *effects,
-            json!(["Cooldowns in pool fleet/eu hold back 2 leases"])
-        );
     }
 }
 
-/// The dry run of the pool is denied because its proxies are unhealthy. The cards of the two sites already say so,
-/// and the pool's problem is merged into one of them.
 #[test]
-fn each_site_of_a_failing_vendor_has_a_card_and_the_pool_has_none() {
-    let failing = |site| json!({"site": site, "waitReason": "Unhealthy"});
+fn a_figure_says_whose_traffic_it_lacks() {
     let mut snapshot = fleet();
-    snapshot.today = crawls(["a.example", "b.example"].map(failing));
-    snapshot.dry_runs.outcomes = vec![denied("eu", Reason::Unhealthy, None)];
-    let found = problems(&snapshot);
-    let is_of_site = |card: &String| card.contains(".example: Proxies fail");
-    assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found.iter().all(is_of_site), "{found:?}");
+    let coverage = |snapshot: &Snapshot| {
+        let page = page(snapshot);
+        let has_gap = page["coverage"]["gap"].is_string();
+        json!([
+            page["coverage"]["label"],
+            has_gap,
+            page["pools"][0]["hasAllTraffic"]
+        ])
+    };
+    assert_eq!(coverage(&snapshot), json!([null, false, true]));
+    snapshot.today.leased = only_in_fleet(&snapshot.today.leased);
+    for (owned, expected) in [
+        (forbidden(), json!(["only namespace fleet", true, false])),
+        (
+            only_in_fleet(&part([])),
+            json!(["namespace fleet and its pools", false, true]),
+        ),
+        (part([]), json!([null, false, true])),
+    ] {
+        snapshot.today.owned = Some(owned);
+        assert_eq!(coverage(&snapshot), expected);
+    }
+    snapshot.today.leased = forbidden();
+    snapshot.today.owned = Some(forbidden());
+    assert_eq!(page(&snapshot)["coverage"]["isKnown"], false);
 }
 
-#[test]
-fn forbidden_autoscalers_are_not_taken_for_none() {
-    let mut snapshot = fleet();
-    snapshot.demands = part([demand(&json!({"active": 8, "waiting": 1}))]);
-    assert!(problems(&snapshot)[0].ends_with("No AutoScaler scales this pool."));
-    snapshot.scalers = unread(&Access::Forbidden {
-        message: String::new(),
-    });
-    assert!(!problems(&snapshot)[0].contains("AutoScaler"));
+/// The page asks every second for ten minutes.
+#[tokio::test]
+async fn a_trial_runs_twice_a_minute_and_six_times_if_its_subject_keeps_changing() {
+    for (does_change, expected) in [(false, 20), (true, 60)] {
+        let clock = SteppedClock::new(at(0));
+        let trial = Trial::new();
+        let runs = Cell::new(0);
+        for second in 0..600 {
+            let run = async { runs.set(runs.get() + 1) };
+            trial.get(&clock, does_change.then_some(second), run).await;
+            clock.advance(Duration::from_secs(1));
+        }
+        assert_eq!(runs.get(), expected);
+    }
 }
 
 /// One unavailable resource gets a card of its own. Once no resource of a server can be read, one card names that
@@ -428,9 +446,7 @@ fn an_outage_is_told_once_and_names_what_is_down() {
     snapshot.cooldowns = unread(&down);
     snapshot.sites = unread(&down);
     snapshot.today.leased = unread(&down);
-    snapshot.pending = unread(&Access::Forbidden {
-        message: String::new(),
-    });
+    snapshot.pending = forbidden();
     assert_eq!(
         problems(&snapshot),
         ["The lease API is unavailable, so crawlers get no new leases | 503"]
@@ -448,13 +464,28 @@ fn leases_that_no_demand_counts_are_shown_without_the_secrets_of_their_target() 
     let status = json!({"phase": "Pending", "proxyURL": "http://me:secret@192.0.2.1:3128"});
     let mut snapshot = fleet();
     snapshot.pending = part([object("a", &spec, &status), object("b", &spec, &status)]);
-    assert!(problems(&snapshot)[0].starts_with("No proxy for 2 leases in namespace fleet"));
+    assert!(problems(&snapshot)[0].starts_with("No proxy in namespace fleet for 2 leases"));
     let page = page(&snapshot);
     for data in [page, leases::row(&snapshot.pending.objects[0])] {
         let text = data.to_string();
         assert!(text.contains("\"www.shop.example\""), "{text}");
         assert!(!text.contains("secret"), "{text}");
     }
+}
+
+#[test]
+fn a_waiting_lease_asks_with_a_selector_that_why_understands() {
+    let expressions = json!([
+        {"key": "tier", "operator": "NotIn", "values": ["a", "b"]},
+        {"key": "old", "operator": "DoesNotExist"},
+    ]);
+    let selector = json!({"matchLabels": {"geo": "de"}, "matchExpressions": expressions});
+    let spec = json!({"poolRef": {"name": "eu"}, "selector": selector});
+    let lease = serde_json::from_value(object("a", &spec, &Value::Null)).unwrap();
+    let question = json!(Question::of_lease(&lease));
+    assert_eq!(question["pool"], "fleet/eu");
+    let parsed = parse_selector(question["selector"].as_str().unwrap());
+    assert_eq!(json!(parsed.unwrap()), selector);
 }
 
 #[test]
@@ -479,7 +510,7 @@ fn events_tell_the_replicas_before_the_dashboard_started() {
         event("shop", 1, "2", "4"),
         event("other", 2, "8", "9"),
     ]);
-    let row = &overview::render(&snapshot, &history)["scalers"][0];
+    let row = &overview::scalers(&snapshot, &history)["scalers"][0];
     // The event at minute 1 gives the first two samples. The others were recorded, except at minute
     // 6, when nothing had changed.
     let samples = [(1, 2), (1, 4), (5, 4), (8, 7)].map(
@@ -494,9 +525,9 @@ fn events_tell_the_replicas_before_the_dashboard_started() {
 
 #[test]
 fn a_namespace_cannot_change_the_path_of_the_review() {
-    assert!(Question::of_query("namespace=team-1&spec=%7B%7D").is_ok());
+    assert!(Question::of_query("namespace=team-1&schemes=http").is_ok());
     for namespace in ["", "a%2Fb", "..", "a%3Fb"] {
-        let refused = Question::of_query(&format!("namespace={namespace}&spec=%7B%7D"));
+        let refused = Question::of_query(&format!("namespace={namespace}&schemes=http"));
         assert!(refused.unwrap_err().contains("not the name of a namespace"));
     }
 }
@@ -519,62 +550,44 @@ fn member(name: &str, spec: &Value, status: &Value) -> Value {
     proxy
 }
 
-/// The outcome of a dry run of a lease that this pool has denied. `bind_command` would create a
-/// missing RoleBinding.
-fn denied(pool: &str, reason: Reason, bind_command: Option<&str>) -> (Scope, DryRunOutcome) {
-    let outcome = DryRunOutcome::Denied {
-        denial: LeaseDenial::new([reason], None),
-        message: String::new(),
-        bind_command: bind_command.map(str::to_owned),
-    };
-    (Scope::group_of("fleet", Some(pool)), outcome)
-}
-
-/// Only eu-1 has noticed the provider's error, but that counts for all proxies of the provider. So the failed
-/// probes, the missing members and the denied lease all follow from it.
 #[test]
-fn a_cloud_that_is_down_is_one_problem_with_its_effects() {
+fn each_problem_that_the_doctor_finds_has_a_card_with_its_words() {
+    let conditions = [
+        condition("Provisioned", "True", "ProviderError"),
+        condition("Healthy", "False", "ConnectionRefused"),
+    ];
+    let status = json!({"phase": "Unhealthy", "conditions": conditions, "probeBytes": 1_000_000});
     let spec = json!({"provider": "local"});
-    let dead = |name: &str, provisioned: &str| {
-        let conditions = [
-            condition("Provisioned", "True", provisioned),
-            condition("Healthy", "False", "ConnectionRefused"),
-            condition("Withheld", "True", "RemediationPaused"),
-        ];
-        let status = json!({"phase": "Unhealthy", "conditions": conditions});
-        member(name, &spec, &status)
-    };
     let mut snapshot = fleet();
-    snapshot.endpoints = part([]);
-    snapshot.proxies = part([dead("eu-1", "ProviderError"), dead("eu-2", "Created")]);
-    let not_ready = [condition("Ready", "False", "MembersNotReady")];
-    let spec = json!({"replicas": 2, "template": {"spec": spec}});
-    snapshot.pools = part([pool(&spec, &not_ready)]);
-    snapshot.demands = part([demand(
-        &json!({"active": 4, "waiting": 1, "leasable": 0, "capacity": 0, "notLeasable": {"Unhealthy": 2}}),
-    )]);
-    snapshot.dry_runs.outcomes = vec![denied("eu", Reason::Unhealthy, None)];
-    assert_eq!(
-        problems(&snapshot),
-        [
-            "The operator cannot manage the instances of provider local | ProviderError: fleet/eu-1: details"
-        ]
-    );
-    let problem = &page(&snapshot)["problems"][0];
-    assert_eq!(problem["level"], "fail");
-    for (field, words) in [
-        ("remedy", "check that the cloud is up"),
-        ("effects", "Proxies fail their health checks"),
-        ("effects", "Crawlers get no lease from pool fleet/eu"),
+    snapshot.proxies = part([member("eu-1", &spec, &status)]);
+    let spec = json!({"replicas": 1, "pricePerGB": "10", "template": {"spec": spec}});
+    snapshot.pools = part([pool(&spec, &[])]);
+    let mut of_doctor: Vec<_> = snapshot
+        .fleet()
+        .check()
+        .into_iter()
+        .filter(|finding| finding.level >= Level::Warn)
+        .map(|finding| finding.message)
+        .collect();
+    let cause = |card: &String| card.split_once(" | ").unwrap().1.to_owned();
+    let mut cards: Vec<_> = problems(&snapshot).iter().map(cause).collect();
+    of_doctor.sort();
+    cards.sort();
+    assert_eq!(cards, of_doctor);
+    // A day has 2,880 probes of 1 MB.
+    for words in [
+        "ProviderError",
+        "ConnectionRefused",
+        "2.88GB a day, which costs 28.80",
     ] {
-        assert!(problem[field].to_string().contains(words), "{problem}");
+        assert!(cards.concat().contains(words), "{cards:?}");
     }
+    assert_eq!(page(&snapshot)["pools"][0]["members"]["probeCost"], 28.8);
 }
 
-/// The demand calls the dead proxy Starting, and the page corrects that to Unhealthy. The invalid line in the
-/// pool's list does not explain a dead proxy, so each has its own card.
+/// The demand calls the dead proxy Starting, and the page corrects that to Unhealthy.
 #[test]
-fn a_dead_proxy_of_a_vendor_has_one_state_and_its_address_and_hides_behind_no_other_problem() {
+fn a_dead_proxy_of_a_vendor_has_one_state_and_its_address() {
     let endpoint = json!({"host": "gate.example", "port": 8000});
     let spec = json!({"mode": "External", "endpoint": endpoint});
     let conditions = [
@@ -584,38 +597,14 @@ fn a_dead_proxy_of_a_vendor_has_one_state_and_its_address_and_hides_behind_no_ot
     let status = json!({"phase": "Unhealthy", "endpoint": endpoint, "conditions": conditions});
     let mut snapshot = fleet();
     snapshot.proxies = part([member("eu-1", &spec, &status)]);
-    let bad_line = [condition("ListValid", "False", "InvalidLines")];
-    let spec = json!({"replicas": 4, "template": {"spec": spec}});
-    snapshot.pools = part([pool(&spec, &bad_line)]);
     snapshot.demands = part([demand(&json!({"notLeasable": {"Starting": 1}}))]);
     let page = page(&snapshot);
     assert_eq!(
         page["pools"][0]["demand"]["notLeasable"],
         json!({"Unhealthy": 1})
     );
-    assert_eq!(page["proxies"][0]["address"], "http://gate.example:8000");
-    let problems = page["problems"].as_array().unwrap();
-    assert_eq!(problems.len(), 2, "{problems:?}");
-    let remedy = &problems[0]["remedy"];
-    let advice = remedy["advice"].to_string();
-    assert!(advice.contains("gate.example:8000"), "{advice}");
-    assert_eq!(remedy["command"], "kubectl px doctor eu-1 -n fleet");
-}
-
-#[test]
-fn pools_that_one_command_mends_are_one_problem() {
-    let command = Some("kubectl create x");
-    let mut snapshot = fleet();
-    let outcomes = ["eu", "us"].map(|pool| denied(pool, Reason::CredentialsUnavailable, command));
-    snapshot.dry_runs.outcomes = outcomes.into();
-    assert_eq!(problems(&snapshot).len(), 1);
-    let page = page(&snapshot);
-    let effects = &page["problems"][0]["effects"];
-    assert_eq!(
-        *effects,
-        json!(["Crawlers get no lease from pool fleet/us"])
-    );
-    assert_eq!(page["pools"][0]["grants"], false);
+    let rows = json!(proxies::rows(&snapshot));
+    assert_eq!(rows[0]["address"], "http://gate.example:8000");
 }
 
 /// The crawl counts as ended when the site has no leases and the pool's next trial, at minute 15, is overdue.
@@ -642,29 +631,24 @@ fn a_closed_pool_has_a_card_until_its_crawl_has_ended() {
     assert_eq!(problems(&snapshot).len(), 1);
 }
 
-/// The spent budget shows in the dry run, in the demand's denials, or in both. Each case gives the same single
-/// card.
+/// The spent budget shows in the crawl, in the demand's denials, or in both. Each case gives a
+/// single card, also to a user who may not ask `why`.
 #[test]
 fn a_spent_budget_is_one_problem_that_asks_for_no_proxies() {
-    let dry_run = vec![denied("eu", Reason::BudgetSpent, None)];
+    let crawl = json!({"leases": 0, "waitReason": "BudgetSpent"});
     let denials = json!({"BudgetSpent": 2});
-    for (outcomes, reasons) in [
-        (dry_run.clone(), json!({})),
-        (dry_run, denials.clone()),
-        (Vec::new(), denials),
+    for (crawl, reasons) in [
+        (Some(crawl.clone()), json!({})),
+        (Some(crawl), denials.clone()),
+        (None, denials),
     ] {
         let mut snapshot = fleet();
-        snapshot.dry_runs.outcomes = outcomes;
+        snapshot.today = crawls(crawl);
         snapshot.demands = part([demand(&json!({"fitNoProxy": 2, "denialReasons": reasons}))]);
-        let found = problems(&snapshot);
-        assert_eq!(found.len(), 1, "{found:?}");
-        assert!(
-            found[0].starts_with("The daily budget of pool fleet/eu"),
-            "{found:?}"
-        );
-        let remedy = page(&snapshot)["problems"][0]["remedy"].to_string();
-        assert!(remedy.contains("raise budgetPerDay"), "{remedy}");
-        assert!(!remedy.contains("proxies"), "{remedy}");
+        assert_eq!(problems(&snapshot).len(), 1, "{:?}", problems(&snapshot));
+        let card = page(&snapshot)["problems"][0].to_string();
+        assert!(card.contains("budgetPerDay"), "{card}");
+        assert!(!card.contains("proxies"), "{card}");
     }
 }
 
@@ -676,28 +660,6 @@ fn spare_leases_of_crawlers_that_have_exits_are_no_problem() {
     for (spare, cards) in [(2, 0), (1, 1)] {
         snapshot.demands = part([demand(&json!({"active": 8, "waiting": 2, "spare": spare}))]);
         assert_eq!(problems(&snapshot).len(), cards);
-    }
-}
-
-#[test]
-fn the_reserve_of_a_shared_pool_is_named_and_the_remedy_allows_for_it() {
-    let template = json!({"spec": {"provider": "local", "maxLeases": 2}});
-    let spec =
-        json!({"replicas": 1, "allowedNamespaces": {"names": ["team"]}, "template": template});
-    let mut snapshot = fleet();
-    snapshot.pools = part([pool(&spec, &[])]);
-    // One lease is active, and a member has 2 slots. With the reserve, 2, 5 and 6 wanted leases
-    // need 3, 6 and 7 slots.
-    for (waiting, replicas) in [(1, 2), (4, 3), (5, 4)] {
-        let status = json!({"active": 1, "waiting": waiting, "leasable": 1, "capacity": 2});
-        snapshot.demands = part([demand(&status)]);
-        assert!(problems(&snapshot)[0].contains("1 free slot is kept for other namespaces"));
-        let page = page(&snapshot);
-        assert_eq!(page["pools"][0]["reserved"], 1);
-        assert_eq!(
-            page["problems"][0]["remedy"],
-            json!({"advice": "Add proxies", "command": format!("kubectl scale proxypool eu -n fleet --replicas {replicas}")})
-        );
     }
 }
 
@@ -720,7 +682,7 @@ fn a_pool_has_the_cost_of_its_machines_beside_that_of_its_traffic() {
         json!({"perDay": 60.0, "isPartial": false})
     );
     assert_eq!(shown["pools"][0]["trafficCostToday"], 4.0);
-    assert_eq!(shown["summary"]["total"]["costToday"], 8.0);
+    assert_eq!(shown["total"]["costToday"], 8.0);
 
     snapshot.pools = part([]);
     assert_eq!(page(&snapshot)["pools"][0]["trafficCostToday"], 4.0);
@@ -740,9 +702,9 @@ fn a_machine_has_the_zone_of_its_instance_or_else_the_requested_one() {
         ),
         member("eu-3", &external, &json!({})),
     ]);
-    let shown = page(&snapshot);
+    let shown = json!(proxies::rows(&snapshot));
     assert_eq!(
-        [0, 1, 2, 3].map(|index| shown["proxies"][index]["machine"].clone()),
+        [0, 1, 2, 3].map(|index| shown[index]["machine"].clone()),
         [
             json!({"provider": "a", "zone": "first", "type": null, "spot": false}),
             json!({"provider": "b", "zone": "wanted", "type": "small", "spot": true}),
@@ -750,17 +712,4 @@ fn a_machine_has_the_zone_of_its_instance_or_else_the_requested_one() {
             Value::Null,
         ]
     );
-}
-
-#[test]
-fn a_ban_and_the_leases_that_wait_for_its_end_are_one_problem_with_one_time() {
-    let mut snapshot = fleet();
-    snapshot.cooldowns = part((1..=3).map(ban));
-    snapshot.demands = part([demand(&json!({"deniedInCooldown": 2}))]);
-    snapshot.now = at(21) - SignedDuration::from_secs(130);
-    let found = problems(&snapshot);
-    assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].ends_with("returns in 2 min."), "{found:?}");
-    let cell = &page(&snapshot)["proxies"][0]["sites"]["shop.example"];
-    assert_eq!(cell["cooldown"]["left"], "2 min");
 }

@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
 use super::history::MAX_SAMPLES;
+use super::sites::row_key;
 use crate::numbers::rounded;
 use crate::summary::Summaries;
 
@@ -30,7 +31,7 @@ type Samples = VecDeque<Sample>;
 #[derive(Debug, Default)]
 pub(super) struct Trend {
     pub(super) total: Samples,
-    /// The key is `NAMESPACE/SITE`.
+    /// By the key of the site's row.
     pub(super) sites: HashMap<String, Samples>,
 }
 
@@ -38,8 +39,7 @@ impl Trend {
     pub(super) fn record(&mut self, summaries: &Summaries, time: Timestamp) {
         let mut all_refusals = 0.0;
         for site in &summaries.sites {
-            let key = format!("{}/{}", site.namespace, site.site);
-            let samples = self.sites.entry(key).or_default();
+            let samples = self.sites.entry(row_key(site)).or_default();
             let refusals = site.refusals_per_second.unwrap_or_default();
             all_refusals += refusals;
             add_sample(samples, time, site.pages_per_second, refusals);

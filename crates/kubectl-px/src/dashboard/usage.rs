@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use crawl_api::usage::{KEPT_DAYS, PoolUsage, ProxyUsage, first_day};
 use runtime_kit::Clock;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::source::{Access, Part, Reader, Source};
@@ -32,6 +33,67 @@ impl Days {
     pub(super) fn owned(&self) -> &[PoolUsage] {
         self.owned.as_ref().map_or(&[], |part| &part.objects)
     }
+
+    /// Whether the sums have all traffic through the pools of this namespace, whoever has sent it.
+    pub(super) fn covers_pools_of(&self, namespace: &str) -> bool {
+        let owned = self.owned.as_ref();
+        owned.is_none_or(|part| part.access.covers(namespace))
+    }
+
+    /// Says whose traffic the sums have.
+    pub(super) fn coverage(&self) -> Coverage {
+        let leased = &self.leased.access;
+        let owned = self.owned.as_ref().map(|part| &part.access);
+        let Some(owned) = owned.filter(|owned| !owned.covers_all()) else {
+            return Coverage {
+                is_known: true,
+                ..Coverage::default()
+            };
+        };
+        let (label, gap) = match (only_namespace(leased), only_namespace(owned)) {
+            (Some(namespace), Some(_)) => (format!("namespace {namespace} and its pools"), None),
+            (Some(namespace), None) => {
+                let cause = match owned {
+                    Access::Unavailable { message } => {
+                        format!("poolusages cannot be read: {message}")
+                    },
+                    Access::Forbidden { .. } | Access::Read { .. } => {
+                        "you may not list poolusages, as crawl-fleet-owner may".to_owned()
+                    },
+                };
+                let gap = format!(
+                    "The figures lack what other namespaces crawl through the proxies of namespace {namespace}, because {cause}."
+                );
+                (format!("only namespace {namespace}"), Some(gap))
+            },
+            (None, Some(namespace)) => (format!("only the pools of namespace {namespace}"), None),
+            (None, None) => return Coverage::default(),
+        };
+        Coverage {
+            is_known: true,
+            label: Some(label),
+            gap,
+        }
+    }
+}
+
+/// Whose traffic is in the figures of the page.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Coverage {
+    /// Whether any usage was read. If not, a zero means nothing.
+    is_known: bool,
+    /// The words beside each figure, unless it has all namespaces.
+    label: Option<String>,
+    /// The sentence that says why the figures of a pool may be too low.
+    gap: Option<String>,
+}
+
+fn only_namespace(access: &Access) -> Option<&str> {
+    match access {
+        Access::Read { only, .. } => only.as_deref(),
+        Access::Forbidden { .. } | Access::Unavailable { .. } => None,
+    }
 }
 
 impl Usage {
@@ -51,10 +113,7 @@ impl Usage {
 
     pub(super) async fn get(&self, reader: &Reader) -> Days {
         let leased = self.leased.get(reader).await;
-        // A list of all namespaces has every row already.
-        let is_complete =
-            reader.all_namespaces && matches!(leased.access, Access::Read { only: None, .. });
-        let owned = if is_complete {
+        let owned = if leased.access.covers_all() {
             None
         } else {
             Some(self.owned.get(reader).await)
@@ -73,6 +132,7 @@ impl Usage {
         };
         json!({
             "access": all_days.leased.access,
+            "coverage": all_days.coverage(),
             "dates": (1..=KEPT_DAYS).rev().map(since).collect::<Vec<_>>(),
             "days": sums(KEPT_DAYS, &[Group::Day]),
             "rows": sums(days, &[Group::Site, Group::Pool, Group::Namespace]),

@@ -22,7 +22,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 #[cfg(test)]
 use kube::ResourceExt;
 
-pub(crate) use self::accounts::account_failure;
 use self::accounts::check_providers;
 pub(super) use self::accounts::is_account_reason;
 use self::grouping::{SharedProblem, Symptom, group_by_reason, proxies_with_condition};

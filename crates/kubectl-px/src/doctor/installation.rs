@@ -15,11 +15,12 @@ use kube::api::ListParams;
 use runtime_kit::shell;
 use runtime_kit::{Clock, SystemClock, chain};
 
+pub(crate) use self::fleet_survey::Fleet;
 use self::fleet_survey::examine_fleet;
 use super::admin_api::{self, AdminApi};
 use super::admission;
 use crate::error::Error;
-use crate::finding::{Finding, Level, Remedy, worst_level};
+use crate::finding::{Finding, Level, Remedy, Topic, worst_level};
 use crate::session::Session;
 
 /// Runs all checks of the installation. With `all_namespaces`, they cover all that the user may
@@ -30,19 +31,32 @@ pub(crate) async fn check(
     operator_namespace: &str,
     operator_url: Option<&str>,
 ) -> Result<Vec<Finding>, Error> {
+    let (mut findings, can_lease) = Box::pin(check_servers(session, operator_namespace)).await;
+    let fleet = examine_fleet(session, all_namespaces, operator_namespace, can_lease);
+    findings.extend(Box::pin(fleet).await?);
+    findings.extend(check_operator(session, operator_namespace, operator_url).await);
+    Ok(findings)
+}
+
+/// Checks lease-apiserver, its admission and the operator's leader. The second result is false if a
+/// finding says why no pool can grant a lease.
+pub(crate) async fn check_servers(
+    session: &Session,
+    operator_namespace: &str,
+) -> (Vec<Finding>, bool) {
     let mut findings = vec![
         read_api_service(session).await,
         read_lease_store(session).await,
     ];
+    for finding in findings.iter_mut().filter(|it| !it.is_unchecked()) {
+        finding.topic = Topic::LeaseApi;
+    }
     let admission = admission::read(session).await;
     // This is decided before the leader's finding is added, because leases are granted without it.
     let can_lease = worst_level(&findings).max(worst_level(&admission)) < Level::Fail;
     findings.push(read_leader(session, operator_namespace).await);
     findings.extend(admission);
-    let fleet = examine_fleet(session, all_namespaces, operator_namespace, can_lease);
-    findings.extend(Box::pin(fleet).await?);
-    findings.extend(check_operator(session, operator_namespace, operator_url).await);
-    Ok(findings)
+    (findings, can_lease)
 }
 
 pub(crate) fn unreadable_object(message: String) -> Finding {
@@ -50,7 +64,7 @@ pub(crate) fn unreadable_object(message: String) -> Finding {
         .remedy("correct the field with kubectl edit, see docs/reference/conditions.md")
 }
 
-pub(crate) async fn read_api_service(session: &Session) -> Finding {
+async fn read_api_service(session: &Session) -> Finding {
     match session.lease_api_service().await {
         Ok(service) => check_api_service(service.as_ref()),
         Err(error) => not_readable("APIService", &error),
@@ -72,7 +86,7 @@ async fn read_lease_store(session: &Session) -> Finding {
 
 /// Checks that a replica of the operator is the leader. The `Lease` here is Kubernetes' own, for
 /// leader election.
-pub(crate) async fn read_leader(session: &Session, namespace: &str) -> Finding {
+async fn read_leader(session: &Session, namespace: &str) -> Finding {
     match read_leader_lease(session, namespace).await {
         Ok(lease) => check_leader(lease.as_ref(), namespace, SystemClock::new().now()),
         Err(error) => not_readable("proxy-operator", &error),
@@ -111,11 +125,12 @@ fn not_readable(subject: &str, error: &Error) -> Finding {
         return not_allowed(subject, "read its state");
     }
     Finding::new(Level::Note, subject, format!("cannot be read: {error}"))
+        .about(Topic::Unchecked, [])
 }
 
 pub(super) fn not_allowed(subject: &str, action: &str) -> Finding {
     let message = format!("not checked, because you may not {action}");
-    Finding::new(Level::Note, subject, message)
+    Finding::new(Level::Note, subject, message).about(Topic::Unchecked, [])
 }
 
 fn check_api_service(service: Option<&APIService>) -> Finding {

@@ -97,9 +97,7 @@ pub(crate) fn check(
     for (group, outcome) in outcomes {
         let scope_name = group.describe();
         let finding = match outcome {
-            DryRunOutcome::Granted => {
-                Finding::new(Level::Ok, SUBJECT, format!("{scope_name} grants leases"))
-            },
+            DryRunOutcome::Granted => leasable(group, format!("{scope_name} grants leases")),
             DryRunOutcome::Denied {
                 denial,
                 message,
@@ -146,6 +144,18 @@ pub(crate) fn check(
         findings.push(Finding::new(Level::Note, SUBJECT, message).about(Topic::Unchecked, []));
     }
     findings
+}
+
+fn leasable(group: &Scope, message: String) -> Finding {
+    Finding::new(Level::Ok, SUBJECT, message).about(Topic::Leasable, [group.clone()])
+}
+
+/// Whether a group grants leases, if one of the `findings` of [`check`] says so.
+pub(crate) fn grants_leases(findings: &[Finding], group: &Scope) -> Option<bool> {
+    let of_group = findings
+        .iter()
+        .find(|finding| finding.subject == SUBJECT && finding.affected.first() == Some(group))?;
+    Some(of_group.topic == Topic::Leasable)
 }
 
 /// Says whether one proxy accepts leases. It needs only the ProxyEndpoint, which even a crawler may
@@ -199,7 +209,7 @@ fn check_denial(
         if denial.has(Reason::AboveFairShare) {
             message.push_str(", except those that allowedNamespaces keeps for other namespaces");
         }
-        return Finding::new(Level::Ok, SUBJECT, message);
+        return leasable(group, message);
     }
     if denial.has(Reason::BudgetSpent) {
         let message = format!(
@@ -214,7 +224,7 @@ fn check_denial(
     // checks the site only for proxies that accept leases.
     if has(Shortage::Mismatch) {
         let message = format!("{scope_name} grants leases, but not for all sites");
-        return Finding::new(Level::Ok, SUBJECT, message);
+        return leasable(group, message);
     }
     // The remedy is for one reason, and one that needs a repair comes first.
     let Some(main_reason) = reasons().max_by_key(|reason| (needs_repair(*reason), *reason)) else {

@@ -36,10 +36,12 @@ impl Level {
     }
 }
 
-/// What a finding about proxies or pools is about. Causes come before their effects in this order,
+/// What a finding is about. Causes come before their effects in this order,
 /// and the dashboard sorts findings by it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
+    /// Whether lease-apiserver answers.
+    LeaseApi,
     RejectedCredentials,
     /// Calls to a cloud fail for another reason than its credentials.
     Provider,
@@ -77,7 +79,9 @@ pub(crate) enum Topic {
     Open,
     /// Machines with a login for each lease do not know which leases have ended.
     OutdatedLogins,
-    /// A dry run was not possible, or has shown nothing.
+    /// A dry run has shown that leases are granted.
+    Leasable,
+    /// A check was not possible, or has shown nothing.
     Unchecked,
     Other,
 }
@@ -147,7 +151,7 @@ impl Finding {
         }
     }
 
-    /// Whether a finding about leases only says that a dry run has shown nothing.
+    /// Whether the finding only says that something could not be checked.
     pub(crate) fn is_unchecked(&self) -> bool {
         self.topic == Topic::Unchecked
     }

@@ -1,24 +1,17 @@
-//! Generates copies of the table in `lease/denial.rs`, which lists the reasons for which a lease is denied. The Python
-//! client gets what ends each reason, and the dashboard's page gets the remedies.
+//! Generates a copy of the table in `lease/denial.rs`, which lists the reasons for which a lease is denied. The Python
+//! client gets what ends each reason.
 
 use crawl_api::lease::denial::{EndedBy, QUOTA_EXCEEDED, Reason};
-use serde_json::json;
 
 const ORIGIN: &str =
     "`make manifests` generates this file from crates/crawl-api/src/lease/denial.rs.";
 
 /// The path of each copy in the repository, and its text.
-pub(crate) fn files() -> [(&'static str, String); 2] {
-    [
-        (
-            "clients/python/src/crawl_leases/_kube/reasons.py",
-            python_module(),
-        ),
-        (
-            "crates/kubectl-px/src/dashboard/page/reasons.js",
-            javascript_module(),
-        ),
-    ]
+pub(crate) fn files() -> [(&'static str, String); 1] {
+    [(
+        "clients/python/src/crawl_leases/_kube/reasons.py",
+        python_module(),
+    )]
 }
 
 fn python_module() -> String {
@@ -63,18 +56,6 @@ fn python_enum_member(ended_by: EndedBy) -> &'static str {
         EndedBy::Repair => "REPAIR",
         EndedBy::Nothing => "NOTHING",
     }
-}
-
-fn javascript_module() -> String {
-    let mut text = format!(
-        "// What a user can do about each reason for which a lease is denied.\n// {ORIGIN}\n\n\
-         export const REMEDIES = new Map([\n"
-    );
-    text.extend(Reason::ALL.iter().map(|reason| {
-        let remedy = json!(format!("{}.", reason.remedy()));
-        format!("  [\"{}\", {remedy}],\n", reason.name())
-    }));
-    text + "]);\n"
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 // The entry point of the dashboard's page. It polls the plugin for data, and shows the view that the URL names.
 
 import { h, show } from "./dom.js";
+import { ends } from "./ends.js";
 import { leases } from "./leases.js";
 import { overview, problemSummary } from "./overview.js";
 import { proxies } from "./proxies.js";
 import { scalers } from "./scalers.js";
-import { sites, sitesRequest } from "./sites.js";
+import { SITES_REQUESTS, sites } from "./sites.js";
 import { usage, usageRequest } from "./usage.js";
 import { why, whyRequest, whySubmitted } from "./why.js";
 import { duration, href, hrefWith, isRead, route } from "./widgets.js";
@@ -16,15 +17,16 @@ const STALE_MILLISECONDS = 30_000;
 /** The age of the data up to which the page just says "Live". */
 const LIVE_MILLISECONDS = 5000;
 
-// The tabs of the page. `render` draws a view. If a view needs more data than the overview has, `request` returns its
-// URL, which may depend on the overview and the filter.
+// The tabs of the page. `render` draws a view. If a view needs more data than the overview has, `requests` has a function
+// for each further response. It returns the URL, which may depend on the overview, the other responses and the filter.
 const VIEWS = new Map([
-  ["overview", { title: "Overview", render: overview, request: sitesRequest }],
-  ["proxies", { title: "Proxies", render: proxies }],
-  ["usage", { title: "Usage", render: usage, request: usageRequest }],
-  ["leases", { title: "Leases", render: leases, request: () => "api/leases" }],
-  ["scalers", { title: "AutoScalers", render: scalers }],
-  ["why", { title: "Why no proxy?", render: why, request: whyRequest }],
+  ["overview", { title: "Overview", render: overview, requests: SITES_REQUESTS }],
+  ["proxies", { title: "Proxies", render: proxies, requests: { fleet: () => "api/proxies" } }],
+  ["history", { title: "History", render: ends, requests: { record: () => "api/ends" } }],
+  ["usage", { title: "Usage", render: usage, requests: { sums: usageRequest } }],
+  ["leases", { title: "Leases", render: leases, requests: { list: () => "api/leases" } }],
+  ["scalers", { title: "AutoScalers", render: scalers, requests: { scaling: () => "api/scalers" } }],
+  ["why", { title: "Why no proxy?", render: why, requests: { answer: whyRequest } }],
 ]);
 
 function currentView() {
@@ -35,8 +37,6 @@ function currentView() {
 }
 
 const byId = (id) => document.getElementById(id);
-
-const isRatesUrl = (url) => url?.startsWith("api/rates");
 
 /** Keeps the last response of one URL. */
 class Feed {
@@ -71,11 +71,11 @@ class Feed {
     render();
   }
 
-  /** Forgets the old URL, with its data and its request. */
+  /** Forgets the old URL and its request. */
   switchTo(url) {
-    // The charts of the sites that stay on the page must not flicker when another site comes or goes.
-    const keepsData = isRatesUrl(url) && isRatesUrl(this.url);
-    if (!keepsData) this.data = null;
+    // The old data stays until the new one comes, so that nothing flickers or loses the focus. But an answer must not
+    // stand below another question.
+    if (!url || url.startsWith("api/why")) this.data = null;
     this.url = url;
     this.time = Date.now();
     this.failure = null;
@@ -95,20 +95,24 @@ async function fetchJson(url) {
   }
 }
 
-// `main` has the overview, and `extra` has what the present view needs besides.
+// `main` has the overview, and `extras` has a feed for each request of any view.
 const main = new Feed();
-const extra = new Feed();
+const extras = new Map([...VIEWS.values()].flatMap(({ requests }) => Object.keys(requests)).map((name) => [name, new Feed()]));
+
+const extraData = () => Object.fromEntries([...extras].map(([name, feed]) => [name, feed.data]));
+/** The URL that the present view needs from a feed, if any. */
+const extraUrl = (name) => currentView().requests[name]?.(main.data, extraData());
 
 function poll() {
   if (document.hidden) return;
   main.load("api/overview");
-  extra.load(currentView().request?.(main.data));
+  for (const [name, feed] of extras) feed.load(extraUrl(name));
   render();
 }
 
 /** Returns a paragraph that says why the data is out of date, or null if it is fresh. */
 function staleness() {
-  const feeds = [main, extra].filter((feed) => feed.url);
+  const feeds = [main, ...extras.values()].filter((feed) => feed.url);
   const age = Date.now() - Math.min(...feeds.map((feed) => feed.time));
   const failure = feeds.find((feed) => feed.failure)?.failure;
   if (!failure && age < STALE_MILLISECONDS) return null;
@@ -116,14 +120,31 @@ function staleness() {
   return h("p", h("strong", since), " ", failure ?? "It waits for the cluster.");
 }
 
+/** `read` has the access of each resource that was read. */
+function namespacesShown(cluster, read) {
+  if (read.every((part) => part.only)) return `namespace ${cluster.namespace}`;
+  return read.some((part) => part.only) ? `partly only namespace ${cluster.namespace}` : "all namespaces";
+}
+
+/** Says so if the user has named no namespace, and still gets only one. */
+function narrowScope({ cluster, access }) {
+  const resources = Object.keys(access).filter((resource) => access[resource].only);
+  const isNarrow = Object.values(access).every((part) => part.only || !isRead(part));
+  const isRefused = resources.length > 0 || Object.values(access).every((part) => part.state === "forbidden");
+  if (!cluster.allNamespaces || !isRefused) return null;
+  return h(
+    "p.notice.forbidden",
+    `You may not list ${isNarrow ? "" : resources.join(", ")} across the cluster, so only namespace ${cluster.namespace} of your context was tried. `,
+    "To see another, start the dashboard with -n NAMESPACE.",
+  );
+}
+
 /** The part of the page's head that names the cluster and the namespaces, and says how fresh the data is. */
 function scope({ cluster, access, now }, isStale) {
   const read = Object.values(access).filter(isRead);
-  // Only one namespace is shown if the user has asked for that, or may read no other one.
-  const isNarrow = !cluster.allNamespaces || (read.length > 0 && read.every((part) => part.only));
   const age = Date.parse(now) - Math.min(...read.map((part) => Date.parse(part.time)));
   const state = age > LIVE_MILLISECONDS ? `Live, up to ${duration(age)} old` : "Live";
-  const where = h("span", `${cluster.server} · ${isNarrow ? `namespace ${cluster.namespace}` : "all namespaces"}`);
+  const where = h("span", `${cluster.server} · ${namespacesShown(cluster, read)}`);
   if (isStale) return [where, h("span.pulse.bad", "Stale")];
   return [where, read.length ? h("span.pulse.good", state) : h("span.pulse.bad", "No data")];
 }
@@ -143,8 +164,10 @@ function tabs(current) {
 function render() {
   const view = currentView();
   // New data or another filter may have changed what the view needs.
-  const extraUrl = view.request?.(main.data);
-  if (extraUrl !== extra.url) extra.load(extraUrl);
+  for (const [name, feed] of extras) {
+    const url = extraUrl(name);
+    if (url !== feed.url) feed.load(url);
+  }
 
   const data = main.data;
   const staleNotice = staleness();
@@ -159,8 +182,8 @@ function render() {
   }
   show(byId("scope"), scope(data, isStale));
   // The overview shows all problems itself.
-  const summary = h("div", view.render === overview ? null : problemSummary(data));
-  show(byId("view"), summary, h("div.view", { "data-key": view.title }, view.render(data, extra.data)));
+  const summary = h("div", narrowScope(data), view.render === overview ? null : problemSummary(data));
+  show(byId("view"), summary, h("div.view", { "data-key": view.title }, view.render(data, extraData())));
 }
 
 addEventListener("hashchange", ({ oldURL }) => {

@@ -1,32 +1,52 @@
 // Builds and updates the elements of the page. Strings only ever become text nodes and attribute values, never HTML.
 
+/** Describes an element. It costs little, so that a filter can read the text of rows that are not on the page. */
+class Tag {
+  constructor(selector, attributes, children) {
+    this.selector = selector;
+    this.attributes = attributes;
+    this.children = children;
+  }
+}
+
 /**
- * Creates an element, as in `h("td.number", {title}, child, …)`. The selector has the tag and the classes, and begins
+ * Describes an element, as in `h("td.number", {title}, child, …)`. The selector has the tag and the classes, and begins
  * with `svg:` for an element of SVG. The attributes are optional. Children may be nested lists, and null and false are
  * left out.
  */
 export function h(selector, ...children) {
+  const hasAttributes = children[0]?.constructor === Object;
+  return hasAttributes ? new Tag(selector, children[0], children.slice(1)) : new Tag(selector, {}, children);
+}
+
+const isPresent = (value) => value !== null && value !== undefined && value !== false;
+
+/** Returns each text that this content would show. */
+export function textsOf(content, texts = []) {
+  if (content instanceof Tag) return textsOf(content.children, texts);
+  if (Array.isArray(content)) content.forEach((child) => textsOf(child, texts));
+  else if (isPresent(content)) texts.push(String(content));
+  return texts;
+}
+
+function build({ selector, attributes, children }) {
   const [tag, ...classes] = selector.split(".");
   const element = tag.startsWith("svg:")
     ? document.createElementNS("http://www.w3.org/2000/svg", tag.slice(4))
     : document.createElement(tag);
   element.classList.add(...classes.filter(Boolean));
   if (!classes.length) element.removeAttribute("class");
-  const hasAttributes = children[0]?.constructor === Object;
-  const attributes = hasAttributes ? children[0] : {};
-  const content = hasAttributes ? children.slice(1) : children;
   for (const [name, value] of Object.entries(attributes)) {
     if (isPresent(value)) element.setAttribute(name, value);
   }
-  element.append(...content.flat(Infinity).filter(isPresent));
+  const content = children.flat(Infinity).filter(isPresent);
+  element.append(...content.map((child) => (child instanceof Tag ? build(child) : child)));
   return element;
 }
 
-const isPresent = (value) => value !== null && value !== undefined && value !== false;
-
 /** Gives `parent` this content and changes only what differs, so that focus, selection and scrolling survive. */
 export function show(parent, ...content) {
-  patchChildren(parent, h("div", content));
+  patchChildren(parent, build(h("div", content)));
 }
 
 /** Makes the children of `old` equal to those of `wanted`, and reuses every node that it can. */

@@ -2,15 +2,9 @@
 // reports, `success` is the percentage of requests that succeeded, and `block` is the name of the last block page.
 
 import { h } from "./dom.js";
-import { count, exitName, fullName, isRead, link, note, notices, number, paged, poolName } from "./widgets.js";
+import { COOLDOWNS, count, covers, duration, exactTime, exitName, fullName, isRead, link, note, notices, number, paged, unreadNamespace } from "./widgets.js";
 
 const PAGE_SIZE = 40;
-const ALL_SITES = "(all sites)";
-/** The word for each reason of a cooldown. */
-const COOLDOWNS = { Banned: "banned", RateLimited: "paused", Requested: "cooldown" };
-
-// Returns what is known about a proxy on a site. It needs `hasOwn`, because a site may be called "constructor".
-const cellOf = (proxy, site) => (Object.hasOwn(proxy.sites, site) ? proxy.sites[site] : null);
 
 /** What a cooldown and a block page add to the `troubleScore` of an exit. */
 const COOLDOWN_WEIGHT = 1000;
@@ -27,22 +21,31 @@ function troubleScore({ cooldown, block, success }) {
   return block ? BLOCK_PAGE_WEIGHT + failures : failures;
 }
 
-/** Shows the members of the pool, and all other exits that were used for the site. Those with most trouble come first. */
-export function exitGrid(data, { site, state }, pool) {
+/**
+ * Shows the exits of a row's pool, those with most trouble first. If the pool is unknown, it shows those of the row's
+ * namespace that were used for the site. `grid` is the response of `api/exits`.
+ */
+export function exitGrid(data, { site, state, namespace, poolNamespace, pool }, grid) {
+  const { proxies, proxyendpoints, proxycooldowns } = data.access;
+  const home = poolNamespace ?? namespace;
   // The endpoints matter only to a user who cannot read the proxies.
-  const fallback = isRead(data.access.proxies) ? [] : ["proxyendpoints"];
+  const fallback = isRead(proxies) ? [] : ["proxyendpoints"];
   const accessNotices = notices(data, "proxymetrics", "proxycooldowns", ...fallback);
-  const proxies = data.proxies.filter((proxy) => cellOf(proxy, site) || poolName(proxy) === pool);
-  const exits = proxies.map((proxy) => {
-    const cell = cellOf(proxy, site);
-    return { success: null, ...cell, cooldown: cell?.cooldown ?? cellOf(proxy, ALL_SITES)?.cooldown, proxy };
-  });
+  if (!covers(proxies, home) && !covers(proxyendpoints, home)) {
+    const isElsewhere = isRead(proxies) || isRead(proxyendpoints);
+    return isElsewhere ? h("p.notice.forbidden", `The exits belong to another namespace. ${unreadNamespace(home)}`) : accessNotices;
+  }
+  if (grid?.site !== site) return h("p.empty", "Reading the exits …");
+  const belongs = (proxy) => proxy.namespace === home && (poolNamespace ? proxy.pool === pool : proxy.reports);
+  const exits = grid.exits.filter(belongs).map((proxy) => ({ success: null, ...proxy.reports, cooldown: proxy.cooldown, proxy }));
   exits.sort((a, b) => troubleScore(b) - troubleScore(a));
   const [shown, pager] = paged(exits, PAGE_SIZE, "exits");
+  const lacksOwnCooldowns = isRead(proxycooldowns) && !covers(proxycooldowns, namespace);
   return [
     accessNotices,
+    lacksOwnCooldowns && h("p.notice.forbidden", `Cooldowns that apply only to namespace ${namespace} are missing, because this page has not read it.`),
     h("div.tools", h("h3", "Exits"), note("as crawlers have reported in the last hour"), pager),
-    h("ul.exits", shown.map((exit) => tile(exit, state === "OnlyTunnels"))),
+    h("ul.exits", shown.map((exit) => tile(exit, state === "OnlyTunnels", data))),
   ];
 }
 
@@ -50,7 +53,7 @@ export function exitGrid(data, { site, state }, pool) {
  * Draws one exit. `areTunnels` says that its successes are only HTTPS tunnels, in which the site may have refused every
  * request.
  */
-function tile(exit, areTunnels) {
+function tile(exit, areTunnels, data) {
   const { proxy, ok, refusals, refusalStatus, errors, block, success, cooldown } = exit;
   const cause = block ?? refusalStatus;
   const because = cause ? ` (${cause})` : "";
@@ -60,22 +63,24 @@ function tile(exit, areTunnels) {
     errors && count(errors, "error"),
     cooldown?.onlyFor && `only for ${cooldown.onlyFor}`,
   ];
-  const [tone, state] = stateOf(exit, areTunnels);
+  const [tone, state] = stateOf(exit, areTunnels, data);
   return h(
     `li.${tone}`,
-    { "data-key": fullName(proxy), title: cooldown && `In cooldown until ${cooldown.until}` },
+    { "data-key": fullName(proxy) },
     h("p", link("proxies", fullName(proxy), proxy.name), " ", h("span.muted", exitName(proxy))),
     h("p.counts", h("strong", state), " ", counts.filter(Boolean).join(" · ")),
+    cooldown && h("p.muted", "until ", exactTime(cooldown.until, data)),
   );
 }
 
 /** Returns the CSS classes and the words for the state of an exit. */
-function stateOf({ proxy, cooldown, block, success }, areTunnels) {
+function stateOf({ proxy, cooldown, block, success }, areTunnels, data) {
   if (cooldown) {
     const tone = cooldown.reason === "Banned" ? "bad" : "warn";
-    return [`cooldown.${tone}`, `${COOLDOWNS[cooldown.reason]}, ${cooldown.left} left`];
+    return [`cooldown.${tone}`, `${COOLDOWNS[cooldown.reason]}, ${duration(Date.parse(cooldown.until) - Date.parse(data.now))} left`];
   }
   if (proxy.state === "Unhealthy") return ["bad", "unhealthy"];
+  if (!covers(data.access.proxymetrics, proxy.namespace)) return ["plain", "reports not read"];
   if (success === null) return block ? ["bad", "block page"] : ["plain", "no reports"];
   if (areTunnels) return ["plain", "responses not seen"];
   const text = `${success}% succeed`;

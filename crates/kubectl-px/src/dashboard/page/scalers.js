@@ -15,12 +15,15 @@ const ROUTINE_HOLDS = new Set([
   "ScaleDownIntervalLimited", "ScaleDownStepLimited", "ScaleDownRateLimited",
 ]);
 
-export function scalers(data) {
-  const [shown, pager] = paged(filtered(data.scalers, (scaler) => [fullName(scaler), scaler.hold]), PAGE_SIZE);
-  const nothing = data.scalers.length ? h("p.empty", "Nothing matches the filter.") : empty("There are no AutoScalers", data.access.autoscalers);
+/** Draws the view. `data` is the overview, and `scaling` is the response of `api/scalers`, or null while it loads. */
+export function scalers(data, { scaling }) {
+  const all = scaling?.scalers ?? [];
+  const [shown, pager] = paged(filtered(all, (scaler) => section(scaler, data)), PAGE_SIZE);
+  let nothing = all.length ? h("p.empty", "Nothing matches the filter.") : empty("There are no AutoScalers", data.access.autoscalers);
+  if (!scaling) nothing = h("p.empty", "Reading the AutoScalers …");
   return card(
     "AutoScalers",
-    h("div.tools", filterBox("Name or namespace")),
+    h("div.tools", filterBox()),
     notices(data, "autoscalers", "events"),
     h("div", pager),
     h("div", shown.length ? shown.map((scaler) => section(scaler, data)) : nothing),

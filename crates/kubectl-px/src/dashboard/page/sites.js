@@ -4,7 +4,7 @@
 import { sparkline, trafficChart } from "./chart.js";
 import { h } from "./dom.js";
 import { exitGrid } from "./exits.js";
-import { badge, card, count, empty, exitName, filterBox, filtered, fullName, href, hrefWith, money, none, note, notices, number, paged, percent, poolName, rate, route, sorted, table, toneOf, whyLink } from "./widgets.js";
+import { badge, card, cellsOf, count, coverageNote, empty, exitName, filterBox, filtered, fullName, hrefWith, link, money, none, note, notices, number, paged, percent, poolName, rate, route, sorted, table, toneOf, whyLink } from "./widgets.js";
 
 const PAGE_SIZE = 20;
 /** A table with more sites than this also offers a filter for each state. */
@@ -12,44 +12,35 @@ const FEW_SITES = 8;
 /** These states need no attention, but they must not look like a healthy crawl. */
 const TONES = { AtSiteLimit: "info", AtCeiling: "info", OnlyTunnels: "plain", Starting: "plain" };
 
-const siteKey = (row) => `${row.namespace}/${row.site}`;
+const siteKey = (row) => row.key;
 const tone = (row) => TONES[row.state] ?? toneOf(row);
 const poolOf = (row) => row.pool && `${row.poolNamespace}/${row.pool}`;
 
-/**
- * Returns a row for each site. A site has no summary if it only has cooldowns, or if the user may not read the summary.
- * It then gets a row without figures, which can still be opened to see its exits.
- */
-function allRows({ summary, sites }) {
-  const known = new Set(summary.sites.map((row) => row.site));
-  const unknown = { state: "Unknown", title: "No summary", level: "idle", refusedWith: [], facts: [] };
-  const others = sites.filter((row) => !known.has(row.site));
-  const rows = others.map(({ namespace, site, pool }) => ({ ...unknown, namespace, site, pool, poolNamespace: namespace }));
-  const withoutDuplicates = new Map(rows.map((row) => [siteKey(row), row]));
-  return [...summary.sites, ...withoutDuplicates.values()];
+/** The names and addresses of each pool's exits as text, for each response of `api/exits`. */
+const exitTexts = new WeakMap();
+
+function exitTextsByPool(grid) {
+  if (!grid) return new Map();
+  if (!exitTexts.has(grid)) {
+    const text = (exits) => `\n${exits.map((exit) => `${fullName(exit)}\n${exitName(exit) ?? ""}`).join("\n")}\n`;
+    exitTexts.set(grid, new Map([...Map.groupBy(grid.exits, poolName)].map(([pool, exits]) => [pool, text(exits)])));
+  }
+  return exitTexts.get(grid);
 }
 
 /**
- * Returns the rows that match the filter. It also finds a site by the pools and exits that were used for it, and by its
- * ProxySite.
+ * Returns the rows that match the filter. It also reads the facts and the exits that a row shows once it is opened, and
+ * any host finds its site.
  */
-function matching(data) {
-  if (!route().params.q) return allRows(data);
-  const wordsBySite = new Map();
-  const addWords = (site, ...words) => {
-    if (!wordsBySite.has(site)) wordsBySite.set(site, [site]);
-    wordsBySite.get(site).push(...words);
-  };
-  for (const proxy of data.proxies) {
-    for (const site of Object.keys(proxy.sites)) addWords(site, fullName(proxy), poolName(proxy), exitName(proxy));
-  }
-  for (const proxySite of data.rates) {
-    addWords(proxySite.site, fullName(proxySite));
-    if (proxySite.escapesCeiling) addWords(proxySite.site, "unpaced");
-  }
-  const relatedWords = (row) => wordsBySite.get(row.site) ?? [];
-  return filtered(allRows(data), (row) => [siteKey(row), poolOf(row), row.state, row.title, row.limitedBy, ...relatedWords(row)]);
+function matching(data, grid) {
+  const cells = cellsOf(columns(data), siteKey);
+  const exits = exitTextsByPool(grid);
+  const standsFor = (row, word) => word.trim().endsWith(`.${row.site}`) || exits.get(`${row.poolNamespace}/${row.pool ?? ""}`)?.includes(word);
+  return filtered(data.sites, (row) => [cells(row), row.facts], standsFor);
 }
+
+/** The key of the row whose details are shown. If only one row matches, it is open unless the URL says otherwise. */
+const openKey = (rows) => route().params.open ?? (rows.length === 1 && siteKey(rows[0]));
 
 /**
  * Whether a row is an idle site that the table hides by default. Nothing is hidden while the user filters, and the open
@@ -77,37 +68,42 @@ function idleToggle(rows) {
   return h("p.more", { "data-key": "idle" }, h("a", { href: target, "aria-expanded": String(areShown) }, text));
 }
 
-/** Returns the URL for the charts of the sites. There can be thousands of sites, so it names only those on the page. */
-export function sitesRequest(data) {
-  if (!data) return null;
-  const [shown] = paged(sorted(columns(data), unfolded(matching(data))), PAGE_SIZE);
-  const keys = shown.map((row) => encodeURIComponent(siteKey(row))).sort();
-  return keys.length ? `api/rates?${keys.join("&")}` : null;
-}
+/** What the table needs besides the overview. There can be thousands of sites and proxies, so it asks only for what it shows. */
+export const SITES_REQUESTS = {
+  /** The exits of the open site. The filter needs their names too. */
+  grid(data, { grid }) {
+    if (!data) return null;
+    const key = openKey(matching(data, grid));
+    const open = data.sites.find((row) => siteKey(row) === key);
+    return open || route().params.q ? `api/exits?${encodeURIComponent(open?.site ?? "")}` : null;
+  },
+  /** The samples for the charts. */
+  histories(data, { grid }) {
+    if (!data) return null;
+    const [shown] = paged(sorted(columns(data), unfolded(matching(data, grid))), PAGE_SIZE);
+    const keys = shown.map((row) => encodeURIComponent(siteKey(row))).sort();
+    return keys.length ? `api/rates?${keys.join("&")}` : null;
+  },
+};
 
-/**
- * Draws the table. `data` is the response of `api/overview`, and `histories` that of `api/rates`, with the samples for
- * the charts.
- */
-export function sites(data, histories) {
-  const all = allRows(data);
-  const rows = matching(data);
+/** Draws the table. `data` is the response of `api/overview`, and `extra` has those of `SITES_REQUESTS`. */
+export function sites(data, extra) {
+  const all = data.sites;
+  const rows = matching(data, extra.grid);
   const failed = notices(data, "proxyusages", "proxysites");
   if (!all.length) return card("Sites", failed, empty("Crawlers have reported no requests today", data.access.proxyusages));
-  // If only one site matches, it is open unless the URL says otherwise.
-  const open = route().params.open ?? (rows.length === 1 && siteKey(rows[0]));
-  const shownColumns = columns(data, histories, open);
+  const shownColumns = columns(data, extra, openKey(rows));
   const [shown, pager] = paged(sorted(shownColumns, unfolded(rows)), PAGE_SIZE);
-  const chip = ([state, inState]) => {
+  const chip = (inState) => {
     const [first] = inState;
-    return h("a", { href: href(route().view, { q: state }) }, badge(tone(first), `${first.title}: ${number(inState.length)}`));
+    return link(route().view, first.title, badge(tone(first), `${first.title}: ${number(inState.length)}`));
   };
-  const states = all.length > FEW_SITES && h("div.chips", [...Map.groupBy(all, (row) => row.state)].map(chip));
+  const states = all.length > FEW_SITES && h("div.chips", [...Map.groupBy(all, (row) => row.title).values()].map(chip));
   const nothing = rows.length ? "No crawl is running." : "Nothing matches the filter.";
   return h(
     "section.card.sites",
     { "data-key": "Sites", "aria-label": "Sites" },
-    h("div.tools", h("h2", "Sites"), filterBox("Site, state, pool or proxy")),
+    h("div.tools", h("h2", "Sites"), coverageNote(data.coverage), filterBox()),
     h("div.tools", states, pager),
     failed,
     shown.length ? table(shownColumns, shown, siteKey) : h("p.muted", nothing),
@@ -123,7 +119,7 @@ function namespaceAndPool(row) {
 }
 
 /** Returns the columns of the table. `open` is the key of the site whose details are shown. */
-function columns(data, histories, open) {
+function columns(data, { histories, grid } = {}, open) {
   const isOpen = (row) => siteKey(row) === open;
   const samples = (row) => histories?.[siteKey(row)] ?? [];
   const name = (row) => [
@@ -147,28 +143,15 @@ function columns(data, histories, open) {
     { title: "Proxies that work there", kind: "figure", cell: exits, sort: (row) => row.exits?.working },
     { title: "Cost today", kind: "figure", cell: (row) => money(row.costToday), sort: byNumber("costToday") },
     { title: "Verdict", kind: "verdict", cell: (row) => row.verdict },
-    { title: "Details", kind: "details", cell: (row) => isOpen(row) && details(row, samples(row), data) },
+    { title: "Details", kind: "details", cell: (row) => isOpen(row) && details(row, samples(row), grid, data) },
   ];
 }
 
-/** Builds the question for a site's button "Why no proxy?". */
-function questionFor(row, data) {
-  // Without activity, only the reports of the exits tell which pool the crawl uses.
-  const isPoolUnknown = !row.exits && row.state !== "HostDown";
-  if (isPoolUnknown) {
-    const reported = data.sites.find((other) => other.site === row.site);
-    if (reported?.why) return reported.why;
-  }
-  const poolRef = row.pool && { name: row.pool, namespace: row.poolNamespace };
-  return { namespace: row.namespace, spec: { poolRef, target: row.site, schemes: ["http", "https"] } };
-}
-
 /** Draws what an opened row adds: the chart of its traffic, its facts, and the grid of exits. */
-function details(row, samples, data) {
-  const question = questionFor(row, data);
+function details(row, samples, grid, data) {
   const leases = row.leases > 0 && h("p", `Crawlers have ${count(row.leases, "lease")} for this site.`);
   return [
-    h("div.charted", samples.length > 0 && trafficChart(samples, Date.parse(data.now)), h("div.facts", row.facts.map((fact) => h("p", fact)), leases, whyLink(question))),
-    exitGrid(data, row, poolOf(row)),
+    h("div.charted", samples.length > 0 && trafficChart(samples, Date.parse(data.now)), h("div.facts", row.facts.map((fact) => h("p", fact)), leases, whyLink(row.why))),
+    exitGrid(data, row, grid),
   ];
 }

@@ -2,7 +2,7 @@
 
 import { columnChart } from "./chart.js";
 import { h } from "./dom.js";
-import { card, empty, figure, filterBox, filtered, hrefWith, isRead, longTable, machineCost, money, none, number, refusal, route, sum } from "./widgets.js";
+import { card, coverageGap, coverageNote, empty, figure, filterBox, hrefWith, isRead, longTable, machineCost, money, none, number, refusal, route, sum } from "./widgets.js";
 
 /** The periods that the table offers, by their number of days. The server keeps 35 days. */
 const PERIODS = new Map([["1", "Today"], ["7", "7 days"], ["35", "35 days"]]);
@@ -22,23 +22,23 @@ const MEASURES = { pages: ["Pages", number], refusals: ["Refusals", number], byt
  * Draws a chart for each measure, from the first day that has requests. A single day gets large numbers instead.
  * `dates` are all days that the server keeps, and `days` has the sums of those with requests.
  */
-function daily({ dates: kept, days }) {
+function daily({ dates: kept, days, coverage }) {
   const dates = kept.filter((date) => date >= days[0].day);
   const measure = ([field, [title, format]]) => {
     const values = dates.map((date) => days.find(({ day }) => day === date)?.[field] ?? 0);
-    if (dates.length < 2) return figure(field, `${title} today`, format(days[0][field]));
+    if (dates.length < 2) return figure(field, `${title} today`, format(days[0][field]), coverageNote(coverage));
     const summary = `${format(values.at(-1))} today, ${format(sum(values, (value) => value))} in ${dates.length} days`;
     const drawn = columnChart({ names: dates, values, format, description: `${title} a day: ${summary}` });
-    return h(`figure.${field}`, drawn, h("figcaption", h("span", `${title} a day`), summary));
+    return h(`figure.${field}`, drawn, h("figcaption", h("span", `${title} a day`), summary, coverageNote(coverage)));
   };
   return h(dates.length < 2 ? "div.figures" : "div.charted", Object.entries(MEASURES).map(measure));
 }
 
 /** Draws the view. `data` is the overview, and `sums` is the response of `api/usage`, or null while it loads. */
-export function usage(data, sums) {
+export function usage(data, { sums }) {
   if (!sums) return card("Usage", h("p.empty", "Reading the daily sums …"));
-  const { access, days, rows, maxRows } = sums;
-  const notice = !isRead(access) && refusal("proxyusages", access);
+  const { access, coverage, days, rows, maxRows } = sums;
+  const notice = h("div", !isRead(access) && refusal("proxyusages", access), coverageGap(coverage, data));
   if (!days.length) return card("Usage", notice, empty("Crawlers have reported no requests", access));
   const names = (row) => [row.site, row.pool, row.namespace];
   const measures = Object.entries({ ...MEASURES, costPer1000Pages: ["Cost of 1,000 pages", money] });
@@ -52,15 +52,18 @@ export function usage(data, sums) {
       sort: (row) => row[field]?.toFixed(12),
     })),
   ];
-  const periodButton = ([days, text]) => (days === period() ? h("strong", text) : h("a.button", { href: hrefWith({ days, page: null }) }, text));
+  // The chosen period stays a link, so that it keeps the focus.
+  const periodButton = ([days, text]) => h("a.button", { href: hrefWith({ days, page: null }), "aria-current": days === period() && "true" }, text);
   const machines = machineCost(data.pools);
   const machinesNote = machines && ` Besides, the present machines cost ${machines.isPartial ? "at least " : ""}${machines.amount} a day.`;
+  const probes = sum(data.pools, (pool) => pool.members?.probeCost ?? 0);
+  const probesNote = probes > 0 && ` Probes add about ${money(probes)} a day.`;
   return [
-    card("Usage", notice, daily(sums), h("p.more", "Days are in UTC. The cost is an estimate from the reported bytes and pricePerGB.", machinesNote)),
+    card("Usage", notice, daily(sums), h("p.more", "Days are in UTC. The cost is an estimate from the reported bytes and pricePerGB.", machinesNote, probesNote)),
     card(
       "By site",
-      h("div.tools", filterBox("Site, pool or namespace"), [...PERIODS].map(periodButton)),
-      longTable(columns, filtered(rows, names), (row) => names(row).join(" ")),
+      h("div.tools", filterBox(), [...PERIODS].map(periodButton), coverageNote(coverage)),
+      rows.length ? longTable(columns, rows, (row) => names(row).join(" ")) : h("p.empty", "There are no requests in this period."),
       rows.length === maxRows && h("p.more", `These are the ${number(maxRows)} most expensive rows. kubectl px top --since ${period()}d shows all.`),
     ),
   ];

@@ -1,9 +1,9 @@
 // What several views share: links, formats, tables, and the words for data that is missing.
 //
 // A "tone" is the CSS class for a colour, such as good, warn or bad. An "access" says whether the user could read a
-// resource: its `state` is read, forbidden or unavailable, and `only` names the one namespace that was allowed.
+// resource: its `state` is read, forbidden or unavailable, and `only` names the one namespace that was read.
 
-import { h } from "./dom.js";
+import { h, textsOf } from "./dom.js";
 
 const PAGE_SIZE = 50;
 
@@ -23,20 +23,13 @@ export function href(view, params = {}) {
 
 /** The address of the present view with some parameters changed. A null removes a parameter. */
 export const hrefWith = (changes) => href(route().view, { ...route().params, ...changes });
-/** A link to a view whose filter is `q`. */
-export const link = (view, q, ...text) => h("a", { href: href(view, { q }) }, text);
+/** The filter for the rows that show exactly this text, so that `eu` does not find `eu-2`. */
+export const exactly = (text) => text && `"${text}"`;
+/** A link to the rows of a view that show the text `wanted`. */
+export const link = (view, wanted, ...text) => h("a", { href: href(view, { q: exactly(wanted) }) }, text);
 
-/** A button that opens the view "Why no proxy?" with its form filled in from the spec of a LeaseReview. */
-export function whyLink({ namespace, spec }, text = "Why no proxy?") {
-  const params = {
-    namespace,
-    pool: [spec.poolRef?.namespace, spec.poolRef?.name].filter(Boolean).join("/"),
-    site: spec.target,
-    schemes: spec.schemes.join(),
-    selector: spec.selector && JSON.stringify(spec.selector),
-  };
-  return h("a.button", { href: href("why", params) }, text);
-}
+/** A button that opens the view "Why no proxy?" with its form filled in. */
+export const whyLink = (question) => h("a.button", { href: href("why", { ...question, schemes: question.schemes.join() }) }, "Why no proxy?");
 
 export const fullName = (row) => `${row.namespace}/${row.name}`;
 export const poolName = (row) => `${row.namespace}/${row.pool ?? ""}`;
@@ -45,6 +38,7 @@ export const count = (value, one, many = `${one}s`) => `${number(value)} ${value
 export const sum = (rows, value) => rows.reduce((total, row) => total + value(row), 0);
 export const badge = (tone, text) => h(`span.badge.${tone}`, text);
 export const note = (...text) => h("span.note", text);
+const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
 export const none = () => h("span.muted", "–");
 export const toneOf = ({ level }) => ({ fail: "bad", warn: "warn", ok: "good" })[level] ?? "plain";
 
@@ -85,7 +79,24 @@ export function copyable(command) {
 
 export function remedy({ advice, command }) {
   const words = command ? `${advice}:` : advice;
-  return [words[0].toUpperCase() + words.slice(1), command && [" ", copyable(command)]];
+  return [capitalized(words), command && [" ", copyable(command)]];
+}
+
+/**
+ * Draws the output of `kubectl px why`. Only its remedies, which are indented, and its figure Next get a button for their
+ * command, because other lines may quote what a site has answered.
+ */
+export function answerText(text) {
+  const withCommand = (line) => {
+    const [, words, command] = line.match(/^(.*?)(?<=^|: )(kubectl .*)$/) ?? [];
+    return command ? [words, copyable(command)] : line;
+  };
+  const draw = (line) => {
+    const [, name, value] = line.match(/^(\w+): +(.*)$/) ?? [];
+    if (name) return h("p.named", h("span.muted", name), h("span", name === "Next" ? withCommand(value) : value));
+    return line.startsWith(" ") ? h("p.indented", withCommand(line.trim())) : h("p", line);
+  };
+  return text.trim().split("\n\n").map((paragraph) => h("div.answer", paragraph.split("\n").map(draw)));
 }
 
 export function duration(milliseconds) {
@@ -100,6 +111,15 @@ export function relative(time, data) {
   const ahead = Date.parse(time) - Date.parse(data.now);
   return h("time", { datetime: time, title: time }, ahead > 0 ? `in ${duration(ahead)}` : `${duration(ahead)} ago`);
 }
+
+/** An exact time in UTC, as the commands print it. The date is left out if it is that of the data. */
+export function exactTime(time, data) {
+  const [date, clock] = time.slice(0, "2000-01-01T00:00:00".length).split("T");
+  return h("time", { datetime: time }, data.now.startsWith(date) ? `${clock} UTC` : `${date} ${clock} UTC`);
+}
+
+/** The word for each reason of a cooldown. */
+export const COOLDOWNS = { Banned: "banned", RateLimited: "paused", Requested: "cooldown" };
 
 export function bar(value, max, tone) {
   const width = max > 0 ? Math.min(100, (100 * value) / max) : 0;
@@ -140,26 +160,44 @@ export function empty(text, ...accesses) {
   return read.length > 0 && h("p.empty", only ? `${text} in namespace ${only}.` : `${text}.`);
 }
 
-export function filterBox(placeholder) {
-  const attributes = { type: "search", id: "filter", "aria-label": "Filter", placeholder, value: route().params.q ?? "" };
+/** The words that say whose traffic a figure has, unless it has that of all namespaces. */
+export const coverageNote = ({ label }) => label && h("span.note.partial", label);
+
+/** Says why the figures lack the crawls of other namespaces through the proxies on the page, if they do. */
+export const coverageGap = ({ gap }, { hasProxies }) => gap && hasProxies && h("p.notice.forbidden", gap);
+
+/** The sentence about a pool's namespace that the page has not read. */
+export const unreadNamespace = (namespace) =>
+  `This page has not read namespace ${namespace}. With a role there, start the dashboard with -n ${namespace}.`;
+
+export function filterBox() {
+  const attributes = { type: "search", id: "filter", "aria-label": "Filter", placeholder: "Filter by any text", value: route().params.q ?? "" };
   return h("div.filter", h("input", attributes), h("kbd", { title: "Press / to filter" }, "/"));
 }
 
+/** The texts of the rows that a filter has read. Each update brings new rows. */
+const textsByRow = new WeakMap();
+
 /**
- * Keeps the rows that have every word of the filter in one of their `texts(row)`. A word with a slash, such as
- * `crawlers/eu`, must equal a whole text.
+ * Keeps the rows in which `draw(row)` shows every word of the filter. Words in quotes must be the whole of one text.
+ * `standsFor(row, word)` can accept a word that the row does not show.
  */
-export function filtered(rows, texts) {
-  const words = (route().params.q ?? "").toLowerCase().split(/\s+/).filter(Boolean);
-  if (!words.length) return rows;
+export function filtered(rows, draw, standsFor = () => false) {
+  const terms = (route().params.q ?? "").toLowerCase().match(/"[^"]+"|[^\s"]+/g);
+  if (!terms) return rows;
+  // Each text of a row is on a line of its own.
+  const words = terms.map((term) => term.replaceAll('"', "\n"));
   return rows.filter((row) => {
-    const own = texts(row).filter(Boolean).map((text) => text.toLowerCase());
-    const has = (word) => own.some((text) => (word.includes("/") ? text === word : text.includes(word)));
-    return words.every(has);
+    if (!textsByRow.has(row)) textsByRow.set(row, `\n${textsOf(draw(row)).join("\n").toLowerCase()}\n`);
+    const text = textsByRow.get(row);
+    return words.every((word) => text.includes(word) || standsFor(row, word));
   });
 }
 
-export const compare = new Intl.Collator("en", { numeric: true }).compare;
+/** Draws the cells of a row for `filtered`. Its key counts too, which is its full name. */
+export const cellsOf = (columns, key) => (row) => [key(row), columns.map(({ cell }) => cell(row))];
+
+const compare = new Intl.Collator("en", { numeric: true }).compare;
 
 /** The rows of the present page, and links to the pages next to it. `parameter` has the number of the page in the URL. */
 export function paged(rows, size = PAGE_SIZE, parameter = "page") {
@@ -200,8 +238,9 @@ export function sorted(columns, rows) {
   return rows.toSorted((a, b) => direction * compare(value(a) ?? "", value(b) ?? ""));
 }
 
-/** A table that is sorted and split into pages as the URL says. */
-export function longTable(columns, rows, key) {
+/** A table that is filtered, sorted and split into pages as the URL says. */
+export function longTable(columns, all, key) {
+  const rows = filtered(all, cellsOf(columns, key));
   if (!rows.length) return h("p.empty", "Nothing matches the filter.");
   const [shown, pager] = paged(sorted(columns, rows));
   return [h("div", pager), table(columns, shown, key)];

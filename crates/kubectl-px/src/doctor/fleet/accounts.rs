@@ -32,12 +32,6 @@ pub(in crate::doctor) fn is_account_reason(reason: &str) -> bool {
     account_level(reason).is_some()
 }
 
-/// The reason with which the provider of a proxy refuses all calls until somebody acts.
-pub(crate) fn account_failure(proxy: &Proxy) -> Option<&str> {
-    let reason = proxy.condition(c::PROVISIONED)?.reason.as_str();
-    (account_level(reason) == Some(Level::Fail)).then_some(reason)
-}
-
 /// Groups the proxies of one provider by the problem that they have with its account.
 fn account_problems<'a>(members: &[&'a Proxy]) -> Vec<SharedProblem<'a>> {
     let mut symptoms = Vec::new();

@@ -1,7 +1,8 @@
 //! The part of `kubectl px doctor` without a name that lists all proxies, pools, sites and
 //! AutoScalers, and runs the checks for them.
 //!
-//! It checks as much as the user may read, and notes what it has left out.
+//! It checks as much as the user may read, and notes what it has left out. The dashboard has
+//! these lists already, and checks them as a [`Fleet`].
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::pool::ProxyPool;
@@ -19,11 +20,60 @@ use crate::doctor::fleet::check_fleet;
 use crate::doctor::{dry_run, leasing};
 use crate::error::Error;
 use crate::existing::NamespacedKind;
-use crate::finding::{Finding, Level};
+use crate::finding::{Finding, Level, Topic};
 use crate::listing::Listing;
 use crate::probe_cost::check_probe_costs;
 use crate::session::Session;
 use crate::summary::escaped_ceiling;
+
+/// The objects that the doctor checks. A list that the user may not read is empty.
+pub(crate) struct Fleet<'a> {
+    /// `None` if the user may not list them.
+    pub(crate) proxies: Option<&'a [Proxy]>,
+    pub(crate) pools: &'a [ProxyPool],
+    pub(crate) endpoints: &'a [ProxyEndpoint],
+    pub(crate) sites: &'a [ProxySite],
+    pub(crate) scalers: &'a [AutoScaler],
+}
+
+impl Fleet<'_> {
+    /// The findings that follow from the objects alone.
+    pub(crate) fn check(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if let Some(proxies) = self.proxies {
+            findings.extend(check_fleet(proxies, self.pools));
+            findings.extend(check_probe_costs(self.pools, proxies));
+        }
+        findings.extend(self.sites.iter().filter_map(escaped_ceiling));
+        findings.extend(check_profiles(self.scalers));
+        findings
+    }
+
+    /// The findings that take a request for each namespace or pool: whether it may start machines,
+    /// and whether it grants leases. `can_lease` is false if another finding says why none does.
+    pub(crate) async fn try_out(
+        &self,
+        session: &Session,
+        operator_namespace: &str,
+        can_lease: bool,
+    ) -> Vec<Finding> {
+        let proxies = self.proxies.unwrap_or_default();
+        let opening = check_namespaces(session, operator_namespace, self.pools, proxies);
+        let mut findings = Box::pin(opening).await;
+        let groups = leasing::groups(self.pools, proxies, self.endpoints);
+        if !can_lease {
+            let message = "not checked, because of the failure above";
+            let finding = Finding::new(Level::Note, leasing::SUBJECT, message);
+            findings.push(finding.about(Topic::Unchecked, []));
+        } else if groups.is_empty() {
+            findings.push(leasing::nothing_to_lease());
+        } else {
+            let outcomes = Box::pin(dry_run::try_all(session, groups)).await;
+            findings.extend(leasing::check(&outcomes, self.endpoints));
+        }
+        findings
+    }
+}
 
 /// Checks all proxies and pools. `can_lease` is false if another finding already says why no pool grants a lease.
 pub(super) async fn examine_fleet(
@@ -60,49 +110,31 @@ pub(super) async fn examine_fleet(
         (Err(error), Err(_)) if endpoints.is_none() && can_lease => return Err(error),
         (proxies, pools) => (proxies.unwrap_or_default(), pools.unwrap_or_default()),
     };
-    if may_list_proxies {
-        findings.extend(check_fleet(&proxies, &pools));
-        findings.extend(check_probe_costs(&pools, &proxies));
-    } else {
+    let scalers = match Box::pin(lister.read::<AutoScaler>()).await {
+        Ok(scalers) => scalers.readable,
+        // An installation need not have AutoScalers, and most users of a fleet may not read them.
+        Err(error) if error.is_forbidden() || error.is_resource_missing() => Vec::new(),
+        Err(error) => {
+            findings.push(not_readable("autoscalers", &error));
+            Vec::new()
+        },
+    };
+    let fleet = Fleet {
+        proxies: may_list_proxies.then_some(&proxies[..]),
+        pools: &pools,
+        endpoints: &endpoints.unwrap_or_default(),
+        sites: &sites,
+        scalers: &scalers,
+    };
+    findings.extend(fleet.check());
+    if !may_list_proxies {
         findings.push(not_allowed("proxies", "list them"));
     }
     if !may_list_pools {
         findings.push(not_allowed("pools", "list them"));
     }
-    let opening = check_namespaces(session, operator_namespace, &pools, &proxies);
-    findings.extend(Box::pin(opening).await);
-
-    if can_lease {
-        let endpoints = endpoints.unwrap_or_default();
-        findings.extend(Box::pin(try_leases(session, &pools, &proxies, &endpoints)).await);
-    } else {
-        let message = "not checked, because of the failure above";
-        findings.push(Finding::new(Level::Note, leasing::SUBJECT, message));
-    }
-    findings.extend(sites.iter().filter_map(escaped_ceiling));
-
-    match Box::pin(lister.read::<AutoScaler>()).await {
-        Ok(scalers) => findings.extend(check_profiles(&scalers.readable)),
-        // An installation need not have AutoScalers, and most users of a fleet may not read them.
-        Err(error) if error.is_forbidden() || error.is_resource_missing() => {},
-        Err(error) => findings.push(not_readable("autoscalers", &error)),
-    }
+    findings.extend(Box::pin(fleet.try_out(session, operator_namespace, can_lease)).await);
     Ok(findings)
-}
-
-/// Checks with dry runs whether each pool, and the proxies outside pools, grant leases.
-async fn try_leases(
-    session: &Session,
-    pools: &[ProxyPool],
-    proxies: &[Proxy],
-    endpoints: &[ProxyEndpoint],
-) -> Vec<Finding> {
-    let groups = leasing::groups(pools, proxies, endpoints);
-    if groups.is_empty() {
-        return vec![leasing::nothing_to_lease()];
-    }
-    let outcomes = dry_run::try_all(session, groups).await;
-    leasing::check(&outcomes, endpoints)
 }
 
 /// Lists objects in all namespaces, or in that of the session if the user may read no others.
