@@ -121,6 +121,7 @@ impl Leases {
         };
         let constraints = LeaseConstraints {
             pools: Vec::new(),
+            selector: None,
             candidates: Candidates::Pool(testing::pool()),
             target: Some(target(worker)),
             schemes: [Scheme::Http].iter().collect(),

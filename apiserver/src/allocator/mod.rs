@@ -40,6 +40,7 @@ pub(crate) use self::model::denial::Exclusion;
 pub use self::model::denial::{Denial, ProxyVerdict};
 pub(crate) use self::model::namespace_queues::NamespaceQueues;
 pub use self::model::{
-    constraints, disposition, grants_record, lease, pool_info, proxy_auth, proxy_info, token_floors,
+    constraints, disposition, grants_record, lease, member_selector, new_members, pool_info,
+    proxy_auth, proxy_info, token_floors,
 };
 pub use self::rules::describe_reason;

@@ -26,6 +26,11 @@ pub(crate) fn check(lease: &LeaseFacts<'_>, proxy: &ProxyFacts<'_>) -> Result<()
     let request = lease.request;
     let info = proxy.info;
     refuse_if(lease.is_blocked, Reason::SiteBlocked)?;
+    let selector = request.selector.as_ref();
+    refuse_if(
+        selector.is_some_and(|it| !it.matches(&info.labels)),
+        Reason::SelectorMismatch,
+    )?;
     match &lease.exits {
         AcceptedExits::Any => {},
         AcceptedExits::Only(own) => refuse_if(!own.contains(&proxy.id), Reason::OtherExit)?,

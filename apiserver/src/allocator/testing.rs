@@ -8,7 +8,7 @@ use crawl_api::proxy::ExitMode;
 
 use super::disposition::LeaseDisposition;
 use super::pool_info::PoolKey;
-use super::proxy_info::{Lifecycle, ProxyInfo};
+use super::proxy_info::{Lifecycle, Place, ProxyInfo};
 
 /// A healthy proxy of the pool `fleet/eu` with an exit of its own.
 pub fn proxy(name: &str, max_leases: usize) -> ProxyInfo {
@@ -19,6 +19,7 @@ pub fn proxy(name: &str, max_leases: usize) -> ProxyInfo {
         resource_version: 1,
         labels: BTreeMap::from([("geo".to_owned(), "eu".to_owned())]),
         pool: Some(pool()),
+        place: Place::default(),
         endpoint: Some(Endpoint {
             scheme: Scheme::Http,
             host: name.to_owned(),

@@ -2,8 +2,8 @@
 
 use crawl_api::ban_replacement::ReplaceBanned;
 use crawl_api::pool::{
-    AllowedNamespaces, LeasePolicy, ProxyPool, ProxyPoolSpec, ProxyPoolStatus, ProxyTemplate,
-    TemplateMetadata,
+    AllowedNamespaces, LeasePolicy, PlacementPolicy, PoolPlacement, ProxyPool, ProxyPoolSpec,
+    ProxyPoolStatus, ProxyTemplate, TemplateMetadata,
 };
 use crawl_api::proxy::ProxySpec;
 use kube::Resource;
@@ -32,6 +32,17 @@ struct SpecFields {
     #[serde(rename = "pricePerGB")]
     price_per_gb: Option<String>,
     budget_per_day: Option<String>,
+    #[serde(default)]
+    template: TemplateFields,
+    #[serde(default)]
+    placements: Vec<PoolPlacement>,
+    placement_policy: Option<PlacementPolicy>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+struct TemplateFields {
+    #[serde(default)]
+    metadata: TemplateMetadata,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -42,7 +53,7 @@ struct StatusFields {
 }
 
 impl PoolFields {
-    /// Returns a pool with these fields. Its other fields have defaults, and its template is empty.
+    /// Returns a pool with these fields. Its other fields have defaults, and its template has only metadata.
     pub(crate) fn into_pool(self) -> ProxyPool {
         let Self {
             metadata,
@@ -50,7 +61,7 @@ impl PoolFields {
             status,
         } = self;
         let defaults = ProxyPoolSpec::of(ProxyTemplate {
-            metadata: TemplateMetadata::default(),
+            metadata: spec.template.metadata,
             spec: ProxySpec::managed(""),
         });
         ProxyPool {
@@ -63,6 +74,8 @@ impl PoolFields {
                 fallback_pools: spec.fallback_pools,
                 price_per_gb: spec.price_per_gb,
                 budget_per_day: spec.budget_per_day,
+                placements: spec.placements,
+                placement_policy: spec.placement_policy,
                 max_leases_per_target: spec
                     .max_leases_per_target
                     .unwrap_or(defaults.max_leases_per_target),

@@ -6,6 +6,7 @@ use kube::api::ObjectMeta;
 use runtime_kit::watch::CompleteList;
 
 use super::WatchHandler;
+use crate::allocator::new_members::NewMembers;
 use crate::allocator::pool_info::{PoolInfo, PoolKey};
 use crate::cluster::cache::WatchState;
 use crate::cluster::pool_fields::PoolFields;
@@ -18,6 +19,7 @@ impl PoolHandler {
     fn remove(&self, key: &PoolKey) {
         self.0.allocator.observe_pool(key, None);
         self.0.allocator.set_trusted_namespaces(key, &[]);
+        self.0.allocator.set_new_members(key, None);
         self.0.cluster.remove_pool(key);
         self.0.usage.enforce_budgets();
     }
@@ -42,6 +44,8 @@ impl WatchHandler for PoolHandler {
         let replace_banned = pool.spec.replace_banned.as_ref();
         let trusted = replace_banned.map_or(&[][..], |it| &it.trusted_namespaces);
         self.0.allocator.set_trusted_namespaces(key, trusted);
+        let new_members = NewMembers::of(&pool);
+        self.0.allocator.set_new_members(key, Some(new_members));
         self.0.allocator.observe_pool(key, Some(info));
         self.0.cluster.insert_pool(key.clone(), pool);
         self.0.usage.enforce_budgets();

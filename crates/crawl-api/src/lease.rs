@@ -165,13 +165,12 @@ pub fn has_random_id(metadata: &ObjectMeta) -> bool {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyLeaseSpec {
-    /// The pool to lease from. It excludes selector. Without both, the lease gets any proxy of its
-    /// namespace.
+    /// The pool to lease from. Without it, the lease gets a proxy of its own namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool_ref: Option<PoolRef>,
 
-    /// Labels of the proxies to lease from, in the lease's namespace. A flat selector such as `{"geo": "eu"}` is stored as
-    /// matchLabels.
+    /// Labels that the proxy must have, also in a fallback pool. A flat selector such as
+    /// `{"geo": "eu"}` is stored as matchLabels.
     #[serde(
         default,
         deserialize_with = "selector::deserialize",

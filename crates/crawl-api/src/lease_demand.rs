@@ -128,7 +128,8 @@ pub struct LeaseDemandStatus {
     /// Leases that wait or were denied, and accept only the exit of their session. Missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub need_own_exit: Option<i32>,
-    /// Leases that wait or were denied, and whose target, schemes or session fit no proxy of the pool. Missing if there are none.
+    /// Leases that wait or were denied, and whose target, schemes or session fit no proxy of the pool, or whose selector
+    /// new members would not match. Missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fit_no_proxy: Option<i32>,
     /// Leases that wait or were denied for a site whose crawlers have reached its ceiling, or its limit for all addresses

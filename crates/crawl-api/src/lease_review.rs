@@ -28,11 +28,10 @@ use crate::lease_report::ReportedFailure;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct LeaseReviewSpec {
-    /// The pool to lease from. It excludes selector. Without both, all proxies of the namespace are reviewed.
+    /// The pool to lease from. Without it, the proxies of the namespace are reviewed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool_ref: Option<PoolRef>,
-    /// Labels of the proxies to lease from, in the namespace of the review. A flat selector such as `{"geo": "eu"}` means
-    /// matchLabels.
+    /// Labels that the proxy must have. A flat selector such as `{"geo": "eu"}` means matchLabels.
     #[serde(
         default,
         deserialize_with = "crate::lease::selector::deserialize",
@@ -83,6 +82,10 @@ pub struct LeaseReviewStatus {
     /// The pool whose proxies were reviewed instead of those of `spec.poolRef`, because the site refuses that one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_pool: Option<String>,
+    /// True if the pool is not open to this namespace, so that the answer holds only for users who have the verb `lease` on it,
+    /// as the one who asks has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_verb: bool,
     /// The last failure of one of these proxies that crawlers of this namespace have reported for the site in the last ten
     /// minutes. It is missing if a page has come since.
     #[serde(default, skip_serializing_if = "Option::is_none")]

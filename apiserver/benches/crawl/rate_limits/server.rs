@@ -81,6 +81,7 @@ impl Server {
         };
         let constraints = LeaseConstraints {
             pools: Vec::new(),
+            selector: None,
             candidates: Candidates::Pool(testing::pool()),
             target: Some(SITE.into()),
             schemes: [Scheme::Http].iter().collect(),

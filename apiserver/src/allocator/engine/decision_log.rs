@@ -104,8 +104,8 @@ impl State {
         debug!(
             target: TARGET,
             %lease,
-            candidates = self.describe_candidates(&request.candidates),
-            with_free_slot = self.proxies.number_with_free_slot(&request.candidates),
+            candidates = self.describe_candidates(&request.selected()),
+            with_free_slot = self.proxies.number_with_free_slot(&request.selected()),
             other_waiting_leases = self.waiting.number_unserved(&request.candidates),
             max_seconds = self.seconds_until(until),
             "the lease joins the queue"
@@ -162,7 +162,7 @@ impl State {
             target: TARGET,
             %lease,
             host = request.host.as_deref(),
-            candidates = self.describe_candidates(&request.candidates),
+            candidates = self.describe_candidates(&request.selected()),
             session = self.describe_session(request),
             "the lease looks for a proxy"
         );
@@ -197,6 +197,8 @@ impl State {
                 "the site keeps refusing it, so it is among the closedPools of the ProxySite"
             } else if self.session_record(request).is_some() {
                 "the session has its exit in a fallback pool"
+            } else if request.selector.is_some() {
+                "the site had banned all members that match the selector, or it was closed"
             } else {
                 "it was closed for the site when the lease chose its pool"
             };

@@ -8,6 +8,7 @@ use super::{LockedState, PROXIES_PER_LOCK, State, WritePending};
 use crate::allocator::index::recent_denials::MIN_CANDIDATES;
 use crate::allocator::index::tracked_proxy::TrackedProxy;
 use crate::allocator::model::denial::{Denial, Exclusion, ProxyVerdict};
+use crate::allocator::model::new_members::Prospect;
 use crate::allocator::model::proxy_auth::ProxyAuth;
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 use crate::allocator::model::request::LeaseRequest;
@@ -95,7 +96,7 @@ pub(crate) fn review(
     request: &LeaseRequest,
 ) -> Result<Vec<ProxyVerdict>, WritePending> {
     let mut verdicts = Vec::new();
-    let candidates = state.proxies.candidates(&request.candidates);
+    let candidates = state.explained_candidates(request);
     visit_exclusions::<WritePending>(state, request, &candidates, |info, excluded| {
         verdicts.push(ProxyVerdict {
             namespace: Arc::clone(&info.namespace),
@@ -113,7 +114,21 @@ pub(crate) fn denial(
     state: &mut impl LockedState,
     request: &LeaseRequest,
 ) -> Result<Denial, NoDenial> {
-    let size = state.proxies.size_of(&request.candidates);
+    let selected = request.selected();
+    state.proxies.add_group(&selected);
+    let size = state.proxies.size_of(&selected);
+    // If no member will ever match the selector, none has to be looked at.
+    if size == 0
+        && state.prospect(request) == Prospect::NoMatch
+        && !state.session_facts(request).is_blocked
+    {
+        let members = state.proxies.size_of(&request.candidates);
+        return Ok(Denial {
+            candidates: members,
+            counts: [(Reason::SelectorMismatch.name(), members)].into(),
+            ..Denial::default()
+        });
+    }
     let mut denial = if size >= MIN_CANDIDATES {
         count_reasons_in_large_pool(state, request, size)?
     } else {
@@ -138,7 +153,8 @@ fn count_reasons_in_large_pool(
         return count_all_reasons(state, request);
     }
     if let AcceptedExits::Only(of_session) = &lease.exits {
-        let other_exits = size.saturating_sub(of_session.len());
+        let outside = state.required_outside_selector(request).len();
+        let other_exits = (size + outside).saturating_sub(of_session.len());
         return count_reasons(state, request, of_session, other_exits);
     }
     if is_denied_like_any_other(state, &lease) {
@@ -177,7 +193,7 @@ fn count_all_reasons(
     if let Some(recent) = state.recent_denials.get(request, now) {
         return Ok(recent);
     }
-    let candidates = state.proxies.candidates(&request.candidates);
+    let candidates = state.explained_candidates(request);
     let denial = count_reasons(state, request, &candidates, 0)?;
     state.recent_denials.add(request, &denial, now);
     Ok(denial)

@@ -15,9 +15,11 @@ mod exit_order;
 pub(super) mod explain;
 mod extra_leases;
 mod failures;
+pub(super) mod free_slots;
 mod giving_way;
 pub(super) mod grants;
 mod leases;
+mod member_selectors;
 pub(super) mod memory;
 mod moved_cooldowns;
 mod namespaces;
@@ -56,6 +58,7 @@ use crate::allocator::limits::report_limit::ReportLimit;
 use crate::allocator::limits::sessions::Sessions;
 use crate::allocator::limits::sites::Sites;
 use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::new_members::NewMembers;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::token_floors::TokenFloors;
@@ -92,6 +95,7 @@ pub(crate) struct State {
     report_limit: ReportLimit,
     /// `replaceBanned.trustedNamespaces` of the pools that have any.
     trusted_namespaces: HashMap<PoolKey, Vec<String>>,
+    new_members: HashMap<PoolKey, NewMembers>,
     /// Cooldowns that were read at start, and are not yet counted in `report_limit`. They stay here until the pools of
     /// their exits are known.
     uncounted: Vec<CooldownKey>,

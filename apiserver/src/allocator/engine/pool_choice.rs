@@ -16,9 +16,12 @@ use crawl_api::lease_report::RequestCounts;
 use crawl_api::site::ClosingCause;
 
 use super::State;
+use crate::allocator::limits::ban_history::BanKind;
 use crate::allocator::limits::closed_pools::Observation;
+use crate::allocator::limits::cooldowns::Cooldown;
 use crate::allocator::limits::sites::SiteKey;
 use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::new_members::Prospect;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::ProxyFacts;
@@ -37,7 +40,9 @@ impl State {
             return Some(pool);
         }
         for pool in cheaper {
-            if !self.update_and_check_closed(&site, pool) {
+            if !self.update_and_check_closed(&site, pool)
+                && !self.is_selection_banned(request, &site, pool)
+            {
                 return Some(pool);
             }
         }
@@ -57,7 +62,13 @@ impl State {
         let Some(record) = self.sessions.get(&session.in_pool(pool).key) else {
             return false;
         };
-        let must_keep_exit = session.required || record.targets.contains(&site.domain);
+        let proxy = self.proxies.by_uid(&record.exit.proxy_uid);
+        let is_outside_selector = proxy
+            .and_then(|proxy| proxy.info())
+            .zip(request.selector.as_ref())
+            .is_some_and(|(info, selector)| !selector.matches(&info.labels));
+        let has_visited = record.targets.contains(&site.domain) && !is_outside_selector;
+        let must_keep_exit = session.required || has_visited;
         must_keep_exit && !record.exit.is_replaced
     }
 
@@ -89,6 +100,37 @@ impl State {
         refused.is_closed(now)
     }
 
+    /// Whether a site has banned all members of a pool that match the selector of a lease, as its
+    /// namespace has reported. The pool then counts as closed for this lease, but for no other.
+    fn is_selection_banned(
+        &mut self,
+        request: &LeaseRequest,
+        site: &SiteKey,
+        pool: &PoolKey,
+    ) -> bool {
+        let Some(selector) = &request.selector else {
+            return false;
+        };
+        let selected = selector.within(pool);
+        self.proxies.add_group(&selected);
+        let is_own_ban = |it: &Cooldown| {
+            it.target == site.domain
+                && it.ends_at > self.now
+                && matches!(it.cause, Some((BanKind::Banned, _)))
+                && *it.reporter.as_ref().unwrap_or(&it.key.namespace) == site.namespace
+        };
+        let is_banned = |proxy: ProxyFacts<'_>| {
+            let mut exits = std::iter::once(proxy.exit).chain(proxy.alias);
+            exits.any(|exit| proxy.cooldowns.all_of(exit).any(is_own_ban))
+        };
+        let mut usable = self
+            .proxies
+            .members_of_group(&selected)
+            .filter(|proxy| proxy.info.accepting.is_ok())
+            .peekable();
+        usable.peek().is_some() && usable.all(is_banned)
+    }
+
     /// Whether a pool is closed or on trial, for a plain client or for the others.
     pub(crate) fn is_refused(&mut self, site: &SiteKey, pool: &PoolKey, is_plain: bool) -> bool {
         self.closed_pools
@@ -117,18 +159,23 @@ impl State {
         is_chosen_cheaper || (follows_closure && !is_present(chosen))
     }
 
-    /// Whether this pool can serve the lease, now or later. An empty pool can, because it may grow. A pool whose
-    /// members are all cordoned cannot.
+    /// Whether this pool can serve the lease, now or later. An empty pool can, because it may grow, unless its new
+    /// members would not match the selector. A pool whose members are all cordoned cannot.
     pub(crate) fn can_ever_serve(&mut self, request: &LeaseRequest, pool: &PoolKey) -> bool {
         let request = request.in_pool(pool);
         let lease = self.session_facts(&request);
+        let selected = request.selected();
+        self.proxies.add_group(&selected);
         let mut reasons = self
             .proxies
-            .members(pool)
+            .members_of_group(&selected)
             .map(|it| self.proxies.check(&lease, it.id).err())
             .peekable();
         let may_end = |it: Reason| it.ended_by() != EndedBy::Nothing && it != Reason::Cordoned;
-        reasons.peek().is_none() || reasons.any(|reason| reason.is_none_or(may_end))
+        if reasons.peek().is_none() {
+            return self.prospect(&request) == Prospect::Match;
+        }
+        reasons.any(|reason| reason.is_none_or(may_end))
     }
 
     /// Counts what a site has done with requests through a pool, and moves the waiting leases if that has closed or
@@ -140,6 +187,10 @@ impl State {
         seen: Vec<Observation>,
     ) -> bool {
         let now = self.now.as_secs_f64();
+        // A ban may be the last one among the members that the selector of a waiting lease matches.
+        let has_ban = seen
+            .iter()
+            .any(|it| matches!(it, Observation::Ban(_) | Observation::PlainBan(_)));
         let has_seen_change =
             self.closed_pools
                 .observe(site, pool, seen, now, self.patience_seconds());
@@ -148,7 +199,7 @@ impl State {
         let was_refused = self.is_refused(site, pool, is_plain);
         let is_closed = self.update_and_check_closed(site, pool);
         let has_changed = has_seen_change || (is_closed && !was_refused);
-        if has_changed {
+        if has_changed || has_ban {
             self.move_waiters();
         }
         has_changed

@@ -58,6 +58,8 @@ impl State {
 
     pub(crate) fn finish_restore(&mut self) {
         self.is_restoring = false;
+        // The waiting leases chose their pools before any member was known that a selector matches.
+        self.move_waiters();
         self.proxies.set_capacity_freed();
     }
 

@@ -20,6 +20,7 @@ use crawl_api::lease::denial::EndedBy;
 use super::{LockedState, PROXIES_PER_LOCK, State, WritePending};
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::denial::Denial;
+use crate::allocator::model::new_members::Prospect;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{LeaseFacts, ProxyFacts, Reason};
 
@@ -121,6 +122,7 @@ impl State {
         would_grow
             && !request.target.as_ref().is_some_and(is_at_site_limit)
             && !self.needs_own_exit(request)
+            && self.prospect(request) == Prospect::Match
     }
 
     /// When other leases have probably released enough slots.
@@ -147,7 +149,7 @@ impl State {
         } else {
             return None;
         };
-        let waiting = self.waiting.number_unserved(&request.candidates);
+        let waiting = self.waiting.number_ahead_of(request);
         // The waiting leases come first. Of the missing slots, the last one lets this lease in.
         let releases_for_others = waiting + holdback.missing_slots.saturating_sub(1);
         self.proxies

@@ -135,7 +135,7 @@ impl State {
     }
 
     /// Whether `sessionPolicy: Required` binds the lease to the exit of its session.
-    fn requires_own_exit(&self, request: &LeaseRequest) -> bool {
+    pub(super) fn requires_own_exit(&self, request: &LeaseRequest) -> bool {
         request
             .session
             .as_ref()

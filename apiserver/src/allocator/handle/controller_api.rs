@@ -20,6 +20,7 @@ pub use crate::allocator::engine::resync::Resync;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::grants_record::GrantsRecord;
 use crate::allocator::model::lease::{LeaseKey, StoredLease, StoredState, TrackedLease};
+use crate::allocator::model::new_members::NewMembers;
 use crate::allocator::model::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::model::proxy_info::ProxyInfo;
 use crate::allocator::model::token_floors::TokenFloors;
@@ -95,6 +96,12 @@ impl Allocator {
             self.0.denied.lock().remove_pool(key);
         }
         self.0.update(|state| state.observe_pool(key, info));
+    }
+
+    /// Takes what a pool says about the members that it would add. It is `None` if the pool was deleted.
+    pub fn set_new_members(&self, key: &PoolKey, new_members: Option<NewMembers>) {
+        self.0
+            .update(|state| state.set_new_members(key, new_members));
     }
 
     pub fn disposition_of(&self, proxy_uid: &str) -> Option<LeaseDisposition> {

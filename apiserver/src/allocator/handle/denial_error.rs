@@ -12,6 +12,9 @@ use crate::allocator::model::constraints::LeaseConstraints;
 use crate::allocator::model::denial::Denial;
 use crate::allocator::rules::{Reason, describe_reason};
 
+/// The most bytes of a selector that a message repeats.
+const MAX_SELECTOR_LENGTH: usize = 100;
+
 impl Denial {
     /// Builds the 409 error. It counts the proxies by the reason that excludes them, and says when to try again.
     pub fn to_error(
@@ -21,13 +24,35 @@ impl Denial {
         constraints: &LeaseConstraints,
         now: Duration,
     ) -> ApiError {
-        let candidates = &constraints.candidates;
+        let selected = constraints.selected();
+        let lacks_labels = self.reasons().any(|it| it == Reason::SelectorMismatch);
+        // Only then do the counts include members outside the selector.
+        let candidates = if lacks_labels {
+            &constraints.candidates
+        } else {
+            &selected
+        };
         let retry = self.retry_seconds(now);
         let is_blocked = self.reasons().any(|reason| reason == Reason::SiteBlocked);
         let mut message = if self.candidates == 0 && is_blocked {
             let name = Reason::SiteBlocked.name();
             let meaning = Reason::SiteBlocked.meaning();
             format!("no proxy can be leased: {meaning} ({name})")
+        } else if let Some(selector) = &constraints.selector
+            && lacks_labels
+            && self.counts.len() == 1
+        {
+            let selector = runtime_kit::shortened(&selector.to_string(), MAX_SELECTOR_LENGTH);
+            let name = Reason::SelectorMismatch.name();
+            format!(
+                "no proxy can be leased: no proxy {candidates} matches the selector {selector} ({name})"
+            )
+        } else if self.candidates == 0 && candidates.pool().is_none() {
+            let namespace = runtime_kit::shell::word(&constraints.namespace);
+            format!(
+                "no proxy can be leased: there are no proxies {candidates}. To use another namespace's, name its \
+                 pool: kubectl px pool list -n {namespace} shows the pools that you may use"
+            )
         } else if self.candidates == 0 {
             format!("no proxy can be leased: there are no proxies {candidates}")
         } else {

@@ -290,9 +290,11 @@ fn rotates(proxy: &TrackedProxy) -> bool {
 }
 
 impl LabelGroup {
-    /// Whether the selector matches a proxy of its namespace.
+    /// Whether a proxy of its namespace belongs to the group.
     pub(super) fn matches(&self, proxy: &ProxyInfo) -> bool {
         let selector = self.selector.as_ref();
-        selector.is_some_and(|selector| selector.matches(&proxy.labels))
+        let pool = self.candidates.pool();
+        (pool.is_none() || pool == proxy.pool.as_ref())
+            && selector.is_some_and(|selector| selector.matches(&proxy.labels))
     }
 }

@@ -235,14 +235,18 @@ impl ProxyIndex {
             let info = self.get(*id).and_then(|proxy| proxy.info.clone());
             self.set_info(*id, info);
         }
-        let id = self.group_id(&Candidates::Pool(key.clone()));
-        if let Some(group) = self.groups.get_mut(&id) {
-            group.policy = info.unwrap_or(PoolInfo::DEFAULT).lease_policy;
-            group.free_by_class.clear();
-            // The limit of leases per target concerns all groups of the members.
-            for member in group.members.clone() {
-                self.update_ranks(member);
+        let members = self.candidates(&Candidates::Pool(key.clone()));
+        for (candidates, id) in &self.group_ids {
+            if candidates.pool() == Some(key)
+                && let Some(group) = self.groups.get_mut(id)
+            {
+                group.policy = info.unwrap_or(PoolInfo::DEFAULT).lease_policy;
+                group.free_by_class.clear();
             }
+        }
+        // The limit of leases per target concerns all groups of the members.
+        for member in members {
+            self.update_ranks(member);
         }
         self.capacity_freed = true;
         moved

@@ -69,6 +69,8 @@ pub(crate) struct WaitQueue {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct QueueKey {
     pub(crate) candidates: Candidates,
+    /// Those of the candidates that match the selector.
+    pub(crate) selected: Candidates,
     pub(crate) schemes: SchemeSet,
     /// Namespace of the leases.
     pub(crate) namespace: Arc<str>,
@@ -90,6 +92,7 @@ impl QueueKey {
     fn of(request: &LeaseRequest) -> Self {
         Self {
             candidates: request.candidates.clone(),
+            selected: request.selected(),
             schemes: request.schemes,
             namespace: Arc::clone(&request.namespace),
         }
@@ -269,6 +272,17 @@ impl WaitQueue {
         self.queues_for(candidates).map(|queue| queue.len).sum()
     }
 
+    /// Number of unserved leases that come before a new one with this request. Those with another
+    /// selector are left out, because they may never want the same proxies.
+    pub(crate) fn number_ahead_of(&self, request: &LeaseRequest) -> usize {
+        let selected = request.selected();
+        let ahead = self
+            .queues
+            .iter()
+            .filter(|(key, _)| key.selected == request.candidates || key.selected == selected);
+        ahead.map(|(_, queue)| queue.len).sum()
+    }
+
     /// Whether a lease of this session waits without a reserved slot.
     pub(crate) fn has_unserved_session(&self, key: &SessionKey) -> bool {
         let mut queues = self.queues_for(&key.candidates);
@@ -286,8 +300,8 @@ impl WaitQueue {
         self.queues
             .keys()
             .filter(|key| *key.namespace == *namespace)
-            .map(|key| &key.candidates)
-            .filter(|candidates| matches!(candidates, Candidates::Labels { .. }))
+            .map(|key| &key.selected)
+            .filter(|selected| selected.has_selector())
             .collect()
     }
 

@@ -109,11 +109,12 @@ pub(crate) fn exceeds_selectors<'a>(
     request: &LeaseRequest,
     waiting: impl FnOnce() -> HashSet<&'a Candidates>,
 ) -> bool {
-    let Candidates::Labels { .. } = request.candidates else {
+    let selected = request.selected();
+    if !selected.has_selector() {
         return false;
-    };
+    }
     let selectors = waiting();
-    selectors.len() >= MAX_WAITING_SELECTORS && !selectors.contains(&request.candidates)
+    selectors.len() >= MAX_WAITING_SELECTORS && !selectors.contains(&selected)
 }
 
 impl Quotas {

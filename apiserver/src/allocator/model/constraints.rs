@@ -10,12 +10,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 use kube::core::Selector;
 use serde::{Deserialize, Serialize};
 
+use super::member_selector::MemberSelector;
 use super::pool_info::PoolKey;
 
 /// What a lease asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseConstraints {
     pub candidates: Candidates,
+    /// The labels that a member must have, if the candidates are those of a pool.
+    pub selector: Option<Arc<MemberSelector>>,
     /// Host name or IP address, in canonical form.
     pub target: Option<Arc<str>>,
     pub schemes: SchemeSet,
@@ -47,6 +50,11 @@ impl LeaseConstraints {
             session: self.session.as_ref().map(|it| it.in_pool(pool)),
             ..self.clone()
         }
+    }
+
+    /// The candidates that match the selector.
+    pub(crate) fn selected(&self) -> Candidates {
+        self.candidates.narrowed(self.selector.as_deref())
     }
 
     pub fn session_key(&self) -> Option<Arc<SessionKey>> {
@@ -93,7 +101,9 @@ impl SessionKey {
         let candidates = match &self.candidates {
             Candidates::Pool(pool) => pool.name.len(),
             Candidates::Namespace(_) => 0,
-            Candidates::Labels { selector, .. } => selector.len(),
+            Candidates::Labels { selector, .. } | Candidates::Selected { selector, .. } => {
+                selector.len()
+            },
         };
         self.name.len() + candidates
     }
@@ -108,6 +118,12 @@ pub enum Candidates {
     Labels {
         namespace: Arc<str>,
         /// A LabelSelector as JSON, which can be hashed.
+        selector: Arc<str>,
+    },
+    /// The members of a pool that match a [`MemberSelector`]. They only narrow a search. A lease
+    /// with such a selector has the whole pool as its candidates, so that it escapes no limit.
+    Selected {
+        pool: PoolKey,
         selector: Arc<str>,
     },
 }
@@ -154,9 +170,21 @@ impl Candidates {
     /// The namespace of the proxies.
     pub(crate) fn namespace(&self) -> &str {
         match self {
-            Self::Pool(pool) => &pool.namespace,
+            Self::Pool(pool) | Self::Selected { pool, .. } => &pool.namespace,
             Self::Namespace(namespace) | Self::Labels { namespace, .. } => namespace,
         }
+    }
+
+    /// The pool to which all of them belong, if there is one.
+    pub(crate) fn pool(&self) -> Option<&PoolKey> {
+        match self {
+            Self::Pool(pool) | Self::Selected { pool, .. } => Some(pool),
+            Self::Namespace(_) | Self::Labels { .. } => None,
+        }
+    }
+
+    pub(crate) fn has_selector(&self) -> bool {
+        matches!(self, Self::Labels { .. } | Self::Selected { .. })
     }
 
     /// Proxies of a namespace by their labels; an empty selector selects all.
@@ -175,11 +203,18 @@ impl Candidates {
         })
     }
 
+    pub(super) fn narrowed(&self, selector: Option<&MemberSelector>) -> Self {
+        match (self, selector) {
+            (Self::Pool(pool), Some(selector)) => selector.within(pool),
+            _ => self.clone(),
+        }
+    }
+
     /// The label selector that a candidate must match. It is `None` for a whole pool or namespace.
     pub(crate) fn selector(&self) -> Option<Selector> {
         match self {
             Self::Pool(_) | Self::Namespace(_) => None,
-            Self::Labels { selector, .. } => {
+            Self::Labels { selector, .. } | Self::Selected { selector, .. } => {
                 let mut selector: LabelSelector = serde_json::from_str(selector).ok()?;
                 exclude_unknown_exits(&mut selector);
                 Selector::try_from(selector).ok()
@@ -190,7 +225,7 @@ impl Candidates {
 
 /// Changes `NotIn` so that it does not match proxies whose exit country or ASN is unknown. In Kubernetes a missing
 /// label matches `NotIn`, but such a proxy may be in the excluded country.
-fn exclude_unknown_exits(selector: &mut LabelSelector) {
+pub(super) fn exclude_unknown_exits(selector: &mut LabelSelector) {
     let Some(expressions) = &mut selector.match_expressions else {
         return;
     };
@@ -215,6 +250,10 @@ impl std::fmt::Display for Candidates {
             Self::Namespace(namespace) => write!(f, "in namespace {namespace}"),
             Self::Labels { namespace, .. } => {
                 write!(f, "in namespace {namespace} that match the selector")
+            },
+            Self::Selected { pool, .. } => {
+                let PoolKey { namespace, name } = pool;
+                write!(f, "of pool {namespace}/{name} that match the selector")
             },
         }
     }

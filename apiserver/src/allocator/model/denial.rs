@@ -17,8 +17,8 @@ pub(crate) const NO_CANDIDATES: &str = "NoCandidates";
 pub struct Denial {
     /// The number of proxies that the lease chooses from.
     pub candidates: usize,
-    /// The number of candidates that each reason excludes. The numbers add up to `candidates`. If the site is
-    /// blocked, that reason is listed even without candidates.
+    /// The number of candidates that each reason excludes. The numbers add up to `candidates`. A blocked site and a
+    /// selector that new members would not match are listed even without candidates.
     pub counts: BTreeMap<&'static str, usize>,
     /// Monotonic time at which a slot becomes free if no lease is renewed, if known.
     pub free_at: Option<Duration>,

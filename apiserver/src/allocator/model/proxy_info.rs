@@ -31,6 +31,7 @@ pub struct ProxyInfo {
     /// Labels of the object, and labels for the location of its exit.
     pub labels: BTreeMap<String, String>,
     pub pool: Option<PoolKey>,
+    pub place: Place,
     pub endpoint: Option<Endpoint>,
     /// `None` if clients need no credentials.
     pub auth: Option<ProxyAuth>,
@@ -51,6 +52,29 @@ pub struct ProxyInfo {
     pub probe_target: Option<Arc<str>>,
     pub disposition: LeaseDisposition,
     pub lifecycle: Lifecycle,
+}
+
+/// Where a machine runs, as far as a spec says so.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Place {
+    pub provider: Option<String>,
+    pub zone: Option<String>,
+}
+
+impl Place {
+    fn of(proxy: &Proxy) -> Self {
+        let placement = proxy.spec.placement.as_ref();
+        Self {
+            provider: proxy.spec.provider.clone(),
+            zone: placement.and_then(|it| it.zone.clone()),
+        }
+    }
+
+    /// Whether `other` agrees with all that this place says.
+    pub(super) fn contains(&self, other: &Self) -> bool {
+        (self.provider.is_none() || self.provider == other.provider)
+            && (self.zone.is_none() || self.zone == other.zone)
+    }
 }
 
 /// The stage of a proxy's life. It tells a proxy that is starting or leaving from one that is broken, which matters
@@ -103,6 +127,7 @@ impl ProxyInfo {
             resource_version: proxy.metadata.resource_version.as_deref()?.parse().ok()?,
             labels: labels_with_exit(proxy),
             pool,
+            place: Place::of(proxy),
             endpoint: proxy.endpoint().cloned(),
             auth: ProxyAuth::unread(proxy),
             exit_ip: proxy.exit_ip().map(Into::into),

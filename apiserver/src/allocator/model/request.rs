@@ -7,12 +7,14 @@ use crawl_api::target;
 use super::constraints::{
     Candidates, CrawlKey, LeaseConstraints, SchemeSet, SessionConstraint, SessionKey,
 };
+use super::member_selector::MemberSelector;
 use super::pool_info::PoolKey;
 
 /// [`LeaseConstraints`] whose target is split into host and registrable domain.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LeaseRequest {
     pub(crate) candidates: Candidates,
+    pub(crate) selector: Option<Arc<MemberSelector>>,
     /// The host that the lease names. A proxy's `allowedTargets` and `deniedTargets` are matched against it.
     pub(crate) host: Option<Arc<str>>,
     /// Registrable domain of the host. All other limits apply to it.
@@ -29,6 +31,7 @@ impl LeaseRequest {
     pub(crate) fn of(constraints: &LeaseConstraints) -> Self {
         let LeaseConstraints {
             candidates,
+            selector,
             target: host,
             schemes,
             namespace,
@@ -39,6 +42,7 @@ impl LeaseRequest {
         let target = host.as_deref().map(|host| target::domain_of(host).into());
         Self {
             candidates,
+            selector,
             host,
             target,
             schemes,
@@ -56,6 +60,12 @@ impl LeaseRequest {
             session: self.session.as_ref().map(|it| it.in_pool(pool)),
             ..self.clone()
         }
+    }
+
+    /// The candidates that match the selector. A search for a proxy looks only at these, whereas
+    /// limits count all candidates.
+    pub(crate) fn selected(&self) -> Candidates {
+        self.candidates.narrowed(self.selector.as_deref())
     }
 
     pub(crate) fn session_key(&self) -> Option<Arc<SessionKey>> {

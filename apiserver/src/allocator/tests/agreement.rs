@@ -20,7 +20,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::setting;
-use super::simulation::{Simulation, TTL, for_session, for_target};
+use super::simulation::{Simulation, TTL, for_session, for_target, in_geo, new_members};
 use crate::allocator::constraints::{Candidates, LeaseConstraints};
 use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey};
 use crate::allocator::demand::{PoolDemand, UnservedLeases};
@@ -93,7 +93,8 @@ fn choice_binding_refusal_review_dry_run_and_demand_agree() {
 
 #[test]
 fn a_reservation_is_lost_if_the_proxy_changes_so_that_a_create_would_not_get_it() {
-    let changes: [fn(&mut ProxyInfo); 5] = [
+    let changes: [fn(&mut ProxyInfo); 6] = [
+        |proxy| proxy.labels.clear(),
         |proxy| proxy.denied_targets = vec!["b.example".into()],
         |proxy| proxy.endpoint.as_mut().unwrap().scheme = Scheme::Socks5,
         |proxy| proxy.exit_mode = ExitMode::Rotating,
@@ -112,9 +113,11 @@ fn a_reservation_is_lost_if_the_proxy_changes_so_that_a_create_would_not_get_it(
             wait: TTL,
             ..simulation.new_lease()
         };
-        allocator
-            .shared()
-            .enqueue(&lease, &for_session(Some("b.example"), "account"));
+        let constraints = LeaseConstraints {
+            selector: in_geo("eu"),
+            ..for_session(Some("b.example"), "account")
+        };
+        allocator.shared().enqueue(&lease, &constraints);
         // A new proxy is reserved for the waiting lease, and changes before the lease is bound.
         let mut proxy = testing::proxy("new", 1);
         allocator.observe_proxy(proxy.clone());
@@ -149,6 +152,9 @@ impl Run {
         run.simulation
             .allocator
             .observe_pool(&testing::pool(), Some(pool));
+        run.simulation
+            .allocator
+            .set_new_members(&testing::pool(), Some(new_members()));
         for at in 0..run.proxies.len() {
             run.change_proxy(at);
             if is_large && at < IN_COOLDOWN_OF_LARGE_POOL {
@@ -230,6 +236,7 @@ impl Run {
             2 => proxy.allowed_targets = vec!["shop.a.example".into()],
             3 => proxy.denied_targets = vec!["shop.a.example".into()],
             4 => proxy.exit_mode = self.pick(&[ExitMode::Rotating, ExitMode::Session]),
+            5..8 => drop(proxy.labels.insert("geo".into(), "us".into())),
             _ => {},
         }
         self.proxies[at] = proxy.clone();
@@ -255,6 +262,14 @@ impl Run {
     }
 
     fn random_constraints(&mut self) -> LeaseConstraints {
+        let mut constraints = self.random_constraints_without_selector();
+        if names_pool(&constraints) && self.rng.random_bool(0.3) {
+            constraints.selector = in_geo(self.pick(&["eu", "eu", "us", "us", "asia"]));
+        }
+        constraints
+    }
+
+    fn random_constraints_without_selector(&mut self) -> LeaseConstraints {
         let host = self.pick(&HOSTS);
         if self.rng.random_bool(0.4) {
             let mut constraints = for_session(host, self.pick(&["one", "two"]));
@@ -334,8 +349,11 @@ impl Run {
                 self.simulation.settle();
             },
             (Err(shown), GrantOutcome::Denied(denial)) => {
-                assert_eq!(shown.counts, counts);
-                assert_eq!(denial.counts, counts);
+                assert_eq!(shown.counts, denial.counts);
+                // Only a denial names a blocked site if no proxy matches the selector.
+                let mut of_proxies = denial.counts.clone();
+                of_proxies.retain(|_, proxies| *proxies > 0);
+                assert_eq!(of_proxies, counts);
                 self.check_demand_of_denial(&constraints, &denial);
             },
             (Ok(Decision::Waits), GrantOutcome::Waits(extras)) => {
@@ -382,7 +400,8 @@ impl Run {
         let demand = allocator.demand(&testing::pool());
         allocator.remove_denied(attempt_id, constraints);
         for reason in demand.denial_reasons.keys() {
-            assert!(denial.counts.contains_key(reason), "{reason}");
+            let has_reason = denial.counts.contains_key(reason);
+            assert!(has_reason || denial.counts.is_empty(), "{reason}");
         }
         let requires_own_exit = constraints
             .session
@@ -393,7 +412,10 @@ impl Run {
         }
 
         // A proxy that is merely in use outweighs cooldowns, and those outweigh proxies that do not fit.
-        let (denied, denied_in_cooldown) = if has_shortage(denial, Shortage::InUse) {
+        let fits_new_members = [None, in_geo("eu")].contains(&constraints.selector);
+        let (denied, denied_in_cooldown) = if !fits_new_members {
+            (0, 0)
+        } else if has_shortage(denial, Shortage::InUse) {
             (1, 0)
         } else if has_shortage(denial, Shortage::Cooldown) {
             (0, 1)
@@ -463,7 +485,7 @@ impl Run {
             .verdicts(constraints)
             .into_iter()
             .find(|verdict| verdict.uid == *proxy_uid)
-            .unwrap();
+            .expect("the proxy matches the selector");
         let reason = verdict
             .excluded
             .and_then(|excluded| Reason::named(excluded.reason));

@@ -6,6 +6,7 @@ mod cooldowns;
 mod decision_log;
 mod fair_shares;
 mod inspected_proxies;
+mod member_selectors;
 mod model;
 mod pending_writes;
 mod quotas;

@@ -25,6 +25,8 @@ use crate::allocator::cooldowns::{Cooldown, CooldownKey};
 use crate::allocator::disposition::LeaseDisposition;
 use crate::allocator::grants_record::{self, GrantsRecord};
 use crate::allocator::lease::{LeaseKey, NewLease, StoredLease, StoredState};
+use crate::allocator::member_selector::MemberSelector;
+use crate::allocator::new_members::NewMembers;
 use crate::allocator::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::proxy_info::ProxyInfo;
 use crate::allocator::quotas::LeaseLimits;
@@ -97,7 +99,21 @@ pub(crate) fn for_target(target: Option<&str>) -> LeaseConstraints {
         session: None,
         crawl: None,
         pools: Vec::new(),
+        selector: None,
     }
+}
+
+/// The selector of a lease that also names a pool, for one value of the label `geo`.
+pub(super) fn in_geo(geo: &str) -> Option<Arc<MemberSelector>> {
+    let selector = serde_json::json!({"matchLabels": {"geo": geo}});
+    MemberSelector::parse(&serde_json::from_value(selector).unwrap()).unwrap()
+}
+
+/// The members that a pool adds if its template has the label `geo=eu`, as [`testing::proxy`] does.
+pub(super) fn new_members() -> NewMembers {
+    let template = serde_json::json!({"metadata": {"labels": {"geo": "eu"}}, "spec": {}});
+    let pool = serde_json::json!({"metadata": {}, "spec": {"template": template}});
+    NewMembers::of(&serde_json::from_value(pool).unwrap())
 }
 
 /// The constraints of a lease with a session, which is remembered for a month.
@@ -510,6 +526,7 @@ impl Simulation {
         }
         for (pool, info) in &self.pools {
             self.allocator.observe_pool(pool, Some(*info));
+            self.allocator.set_new_members(pool, Some(new_members()));
         }
         for proxy in proxies {
             self.allocator.observe_proxy(proxy.clone());

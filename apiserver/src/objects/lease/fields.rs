@@ -13,6 +13,7 @@ use crate::allocator::constraints::{
     Candidates, CrawlKey, LeaseConstraints, SessionConstraint, SessionKey,
 };
 use crate::allocator::lease::{LeaseKey, RequestKey};
+use crate::allocator::member_selector::MemberSelector;
 use crate::allocator::pool_info::PoolKey;
 use crate::objects::target_domain;
 
@@ -115,15 +116,17 @@ pub(crate) fn pool(namespace: &str, spec: &ProxyLeaseSpec) -> Option<PoolKey> {
 /// # Errors
 /// The selector is invalid.
 pub fn constraints(namespace: &str, spec: &ProxyLeaseSpec) -> Result<LeaseConstraints, String> {
-    let candidates = match (pool(namespace, spec), &spec.selector) {
-        (Some(pool), _) => Candidates::Pool(pool),
-        (None, Some(selector)) => Candidates::labels(namespace, selector)?,
-        (None, None) => Candidates::Namespace(namespace.into()),
+    let (candidates, selector) = match (pool(namespace, spec), &spec.selector) {
+        (Some(pool), Some(selector)) => (Candidates::Pool(pool), MemberSelector::parse(selector)?),
+        (Some(pool), None) => (Candidates::Pool(pool), None),
+        (None, Some(selector)) => (Candidates::labels(namespace, selector)?, None),
+        (None, None) => (Candidates::Namespace(namespace.into()), None),
     };
     Ok(LeaseConstraints {
         session: session(namespace, &candidates, spec),
         crawl: crawl(namespace, spec),
         candidates,
+        selector,
         pools: Vec::new(),
         target: target_domain::host_of(spec).map(Into::into),
         schemes: spec.schemes.iter().collect(),

@@ -12,6 +12,7 @@ use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::{CreatePlan, CreateStrategy, RequestCtx};
 use async_trait::async_trait;
 use crawl_api::lease::{Holder, ProxyLease, has_random_id};
+use serde_json::json;
 
 use super::credentials::create_response;
 use super::holder::set_holder;
@@ -35,7 +36,8 @@ fn has_generated_name(lease: &ProxyLease) -> bool {
 }
 
 /// An ID that is the same in all attempts of a user to create one lease, so that repeated denials count as one wanted
-/// lease. It comes from the name, the session or the requestID, and otherwise from the target.
+/// lease. It comes from the name, the session or the requestID, and otherwise from the target. Leases with different
+/// selectors are different leases.
 fn attempt_id(lease: &ProxyLease, holder: &Holder) -> AttemptId {
     let metadata = &lease.metadata;
     let spec = &lease.spec;
@@ -59,6 +61,7 @@ fn attempt_id(lease: &ProxyLease, holder: &Holder) -> AttemptId {
     let pod_or_user = holder.pod_uid.as_deref().unwrap_or(&holder.username);
     let mut hasher = DefaultHasher::new();
     (&metadata.namespace, pod_or_user, identity).hash(&mut hasher);
+    json!(spec.selector).to_string().hash(&mut hasher);
     hasher.finish()
 }
 

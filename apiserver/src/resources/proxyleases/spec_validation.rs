@@ -23,10 +23,6 @@ impl LeaseStrategy {
         let mut errors = validate_owners(lease);
         errors.extend(self.validate_ttl(ctx, lease));
         errors.extend(references::validate_candidates(spec));
-        if spec.pool_ref.is_some() && spec.selector.is_some() {
-            let detail = "poolRef and selector exclude each other: name a pool or labels";
-            errors.push(FieldError::forbidden("spec.selector", detail));
-        }
         if let Some(selector) = &spec.selector
             && let Err(error) = Candidates::labels(&ctx.namespace, selector)
         {

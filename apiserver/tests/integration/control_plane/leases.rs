@@ -559,10 +559,6 @@ async fn errors_name_the_invalid_field() {
         (json!({"target": "no host"}), "spec.target"),
         (json!({"ttlSeconds": 5}), "spec.ttlSeconds"),
         (json!({"ttlSeconds": 3601}), "spec.ttlSeconds"),
-        (
-            json!({"poolRef": {"name": "eu"}, "selector": {}}),
-            "spec.selector",
-        ),
         // No such pool exists, and the crawler may not lease from another namespace.
         (json!({"poolRef": {"name": "eu"}}), "spec.poolRef.name"),
         (

@@ -199,7 +199,7 @@ async fn a_review_has_the_verdict_for_each_proxy_and_the_checks_of_a_create() {
 
     for (spec, code) in [
         (json!({"poolRef": {"name": "nowhere"}}), 422),
-        (json!({"poolRef": {"name": "eu"}, "selector": {}}), 422),
+        (json!({"poolRef": {"name": "eu"}, "selector": {}}), 201),
         (json!({"target": "no host"}), 422),
         (
             json!({"poolRef": {"name": "eu", "namespace": "other"}}),

@@ -3,7 +3,7 @@
 //! This is the only table of these reasons. The server and all clients take their behaviour from its columns, so a new
 //! reason needs a row here and no change in a client. `make manifests` writes the copies for Python and JavaScript.
 //!
-//! The *candidates* of a lease are the proxies that its pool or selector matches.
+//! The *candidates* of a lease are the proxies that its pool and its selector match.
 
 use std::time::Duration;
 
@@ -102,6 +102,9 @@ reasons! {
     SiteBlocked, SITE_BLOCKED: Nothing, Mismatch,
         "a ProxySite blocks this target",
         "Ask the pool's owner why the site is forbidden. kubectl get proxysites shows it under BLOCKED, in the namespace of the proxies or in yours";
+    SelectorMismatch, SELECTOR_MISMATCH: Nothing, Mismatch,
+        "in the pool, but without the labels that the selector asks for",
+        "Select labels that the members of the pool have. kubectl px pool list shows them";
     SessionExitGone, SESSION_EXIT_GONE: Nothing, Unusable,
         "the exit of the session does not exist any more",
         "No proxy has the exit of the session any more: use sessionPolicy Preferred to get another one";

@@ -76,7 +76,7 @@ impl State {
                 }
             }
         }
-        let candidates = self.proxies.size_of(&request.candidates);
+        let candidates = self.proxies.size_of(&request.selected());
         let is_partial = considers_all && seen.len() < candidates;
         let among = is_partial
             .then(|| format!("a sample of {} of the {candidates} candidates", seen.len()));

@@ -9,6 +9,8 @@ use super::numbers::{PoolDemand, name};
 use crate::allocator::engine::{LockedState, PROXIES_PER_LOCK, State, explain};
 use crate::allocator::index::denied_leases::DeniedLease;
 use crate::allocator::index::recent_denials;
+use crate::allocator::model::member_selector::MemberSelector;
+use crate::allocator::model::new_members::Prospect;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{Reason, Shortage};
@@ -78,7 +80,8 @@ pub(super) fn group_unserved<'a>(
     demand: &mut PoolDemand,
 ) -> Vec<EqualLeases<'a>> {
     let mut groups = Vec::new();
-    // These two maps cache the results for equal leases.
+    // These maps cache the results for equal leases.
+    let mut prospects = Prospects::new();
     let mut shortages = HashMap::new();
     let mut limits = HashMap::new();
     let mut is_at_site_limit = |state: &State, request: &LeaseRequest| {
@@ -94,6 +97,8 @@ pub(super) fn group_unserved<'a>(
     for (request, leases) in waiting {
         let lack = if state.needs_own_exit(request) {
             Lack::OwnExit
+        } else if !would_match_new_members(state, request, &mut prospects) {
+            Lack::AnyProxy(Shortage::Mismatch)
         } else {
             let cached = shortages.entry(recent_denials::key(request));
             Lack::AnyProxy(*cached.or_insert_with(|| shortage_of_waiter(state, request)))
@@ -110,6 +115,8 @@ pub(super) fn group_unserved<'a>(
         for lease in chunk {
             let lack = if state.needs_own_exit(&lease.request) {
                 Lack::OwnExit
+            } else if !would_match_new_members(state, &lease.request, &mut prospects) {
+                Lack::AnyProxy(Shortage::Mismatch)
             } else {
                 Lack::AnyProxy(lease.reason.map_or(Shortage::Unusable, Reason::shortage))
             };
@@ -127,6 +134,25 @@ pub(super) fn group_unserved<'a>(
         state.pause();
     }
     groups
+}
+
+/// The prospect of each selector in one pool.
+type Prospects = HashMap<Arc<MemberSelector>, Prospect>;
+
+/// Whether new members are known to match the selector of a lease, if it has one.
+fn would_match_new_members(
+    state: &mut impl LockedState,
+    request: &LeaseRequest,
+    prospects: &mut Prospects,
+) -> bool {
+    let Some(selector) = &request.selector else {
+        return true;
+    };
+    let prospect = prospects.entry(Arc::clone(selector)).or_insert_with(|| {
+        state.pause();
+        state.prospect(request)
+    });
+    *prospect == Prospect::Match
 }
 
 /// Counts the unserved leases that a larger pool would not help.
@@ -193,7 +219,7 @@ fn shortage_of_waiter(state: &mut impl LockedState, request: &LeaseRequest) -> S
     // In a busy pool, the first candidates decide. Collecting all of them for each waiting lease would take long, so a
     // second round visits all of them only if there are more, and none of the first is merely in use.
     for limit in [PROXIES_PER_LOCK, usize::MAX] {
-        let candidates = state.proxies.first_candidates(&request.candidates, limit);
+        let candidates = state.proxies.first_candidates(&request.selected(), limit);
         let visited = explain::visit_candidates(state, request, &candidates, |_, _, _, verdict| {
             shortage = shortage.max(verdict.err().map_or(Shortage::InUse, Reason::shortage));
             // No shortage ranks above `InUse`, so the error only ends the visit early.

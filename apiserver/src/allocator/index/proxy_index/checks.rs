@@ -29,14 +29,13 @@ impl ProxyIndex {
     /// shared pool, and the spacing of new leases for a site that has banned most exits.
     pub(crate) fn holdback(&mut self, request: &LeaseRequest, now: Duration) -> Holdback {
         // Shares and pacing are counted in the group, which a new selector does not have yet.
-        if let Candidates::Labels { .. } = request.candidates {
-            self.group_id(&request.candidates);
+        let selected = request.selected();
+        if selected.has_selector() {
+            self.add_group(&selected);
         }
+        let pool = request.candidates.pool();
         Holdback {
-            missing_slots: match &request.candidates {
-                Candidates::Pool(pool) => self.missing_slots(pool, &request.namespace),
-                Candidates::Namespace(_) | Candidates::Labels { .. } => 0,
-            },
+            missing_slots: pool.map_or(0, |pool| self.missing_slots(pool, &request.namespace)),
             missing_exits: self.missing_exits(request),
             paced_until: self.next_paced_grant(request).filter(|next| *next > now),
         }

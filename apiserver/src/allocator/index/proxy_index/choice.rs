@@ -111,7 +111,7 @@ impl ProxyIndex {
         lease: &LeaseFacts<'_>,
         exit: &str,
     ) -> Option<ProxyId> {
-        let group = self.group_id(&lease.request.candidates);
+        let group = self.group_id(&lease.request.selected());
         self.inspected += 1;
         self.proxies_with_exit(exit).find(|id| {
             let is_free = |it: &TrackedProxy| it.groups.contains(&group) && it.has_free_slot();
@@ -158,7 +158,7 @@ impl ProxyIndex {
 
     /// Returns the group and the class of a lease, and marks their ranking as used.
     pub(super) fn prepare_choice(&mut self, request: &LeaseRequest) -> (GroupId, LeaseClass) {
-        let id = self.group_id(&request.candidates);
+        let id = self.group_id(&request.selected());
         let class = self.class_of(id, request);
         if let Some(group) = self.groups.get_mut(&id) {
             group.mark_used(&class, self.group_lookups);

@@ -22,7 +22,7 @@ pub(crate) enum Strategy {
 
 impl ProxyIndex {
     fn group_and_class(&self, request: &LeaseRequest) -> Option<(&CandidateGroup, LeaseClass)> {
-        let id = *self.group_ids.get(&request.candidates)?;
+        let id = *self.group_ids.get(&request.selected())?;
         Some((self.groups.get(&id)?, self.class_of(id, request)))
     }
 

@@ -56,10 +56,22 @@ impl ProxyIndex {
     }
 
     pub(crate) fn members(&self, pool: &PoolKey) -> impl Iterator<Item = ProxyFacts<'_>> {
-        self.group(&Candidates::Pool(pool.clone()))
+        self.members_of_group(&Candidates::Pool(pool.clone()))
+    }
+
+    /// The members of a group. For a selector, [`Self::add_group`] must come first.
+    pub(crate) fn members_of_group<'a>(
+        &'a self,
+        candidates: &Candidates,
+    ) -> impl Iterator<Item = ProxyFacts<'a>> + use<'a> {
+        self.group(candidates)
             .into_iter()
             .flat_map(|group| &group.members)
             .filter_map(|id| self.facts(*id))
+    }
+
+    pub(crate) fn add_group(&mut self, candidates: &Candidates) {
+        self.group_id(candidates);
     }
 
     pub(crate) fn size_of(&self, candidates: &Candidates) -> usize {
@@ -69,7 +81,7 @@ impl ProxyIndex {
 
     /// Whether no candidate has a free slot, and none treats the target of the request differently from other targets.
     pub(crate) fn is_full_for_any_target(&self, request: &LeaseRequest) -> bool {
-        self.group(&request.candidates).is_some_and(|group| {
+        self.group(&request.selected()).is_some_and(|group| {
             !group.free.has_any(request.schemes)
                 && !group.has_target_lists()
                 && group.cooldowns.get(request.target.as_deref()) == 0
@@ -78,7 +90,7 @@ impl ProxyIndex {
 
     /// Whether one of the proxies from which these waiting leases choose may have a free slot.
     pub(crate) fn has_free_slots(&self, queue: &QueueKey) -> bool {
-        self.group(&queue.candidates)
+        self.group(&queue.selected)
             .is_none_or(|group| group.free.has_any(queue.schemes))
     }
 
@@ -203,8 +215,8 @@ impl ProxyIndex {
         // This counter serves as the clock that tells which group was used last.
         self.group_lookups += 1;
         if let Some(id) = self.group_ids.get(candidates).copied() {
-            if let Candidates::Labels { namespace, .. } = candidates
-                && let Some(groups) = self.label_groups.get_mut(namespace)
+            if candidates.has_selector()
+                && let Some(groups) = self.label_groups.get_mut(candidates.namespace())
                 && let Some(group) = groups.iter_mut().find(|group| group.id == id)
             {
                 group.last_used = self.group_lookups;
@@ -213,15 +225,12 @@ impl ProxyIndex {
         }
         self.last_id += 1;
         let id = self.last_id;
-        let pool = match candidates {
-            Candidates::Pool(pool) => self.limits.pools.get(pool),
-            Candidates::Namespace(_) | Candidates::Labels { .. } => None,
-        };
+        let pool = candidates.pool().and_then(|it| self.limits.pools.get(it));
         let policy = pool.unwrap_or(&PoolInfo::DEFAULT).lease_policy;
         self.groups.insert(id, CandidateGroup::new(policy));
         self.group_ids.insert(candidates.clone(), id);
-        if let Candidates::Labels { namespace, .. } = candidates {
-            self.add_label_group(id, namespace, candidates);
+        if candidates.has_selector() {
+            self.add_label_group(id, &candidates.namespace().into(), candidates);
         }
         id
     }

@@ -14,13 +14,13 @@ use crate::allocator::model::request::LeaseRequest;
 impl ProxyIndex {
     /// When the next lease with this request may be granted, if its target is paced.
     pub(crate) fn next_paced_grant(&self, request: &LeaseRequest) -> Option<Duration> {
-        let key = key(request)?;
-        self.pacing.next_grant(&key, || self.cooldown_counts(&key))
+        let next = |key| self.pacing.next_grant(&key, || self.cooldown_counts(&key));
+        keys(request).filter_map(next).max()
     }
 
     /// Records that a lease has got a slot, so that the next one waits if the target is paced.
     pub(crate) fn count_paced_grant(&mut self, request: &LeaseRequest, now: Duration) {
-        if let Some(key) = key(request) {
+        for key in keys(request) {
             let exits = self.cooldown_counts(&key);
             self.pacing.count_grant(key, exits, now);
         }
@@ -28,7 +28,7 @@ impl ProxyIndex {
 
     /// Lets the next lease be granted at once, because the last one did not use its slot.
     pub(crate) fn cancel_paced_grant(&mut self, request: &LeaseRequest) {
-        if let Some(key) = key(request) {
+        for key in keys(request) {
             self.pacing.cancel_grant(&key);
         }
     }
@@ -79,7 +79,11 @@ impl ProxyIndex {
     }
 }
 
-fn key(request: &LeaseRequest) -> Option<PacingKey> {
-    let target = request.target.clone()?;
-    Some((request.candidates.clone(), target))
+/// A lease with a pool and a selector is paced with the whole pool, and also if the site has banned
+/// most of the members that match.
+fn keys(request: &LeaseRequest) -> impl Iterator<Item = PacingKey> {
+    let selected = request.selector.is_some().then(|| request.selected());
+    std::iter::once(request.candidates.clone())
+        .chain(selected)
+        .filter_map(|candidates| Some((candidates, request.target.clone()?)))
 }

@@ -170,7 +170,7 @@ impl ProxyIndex {
         earlier: usize,
         now: Duration,
     ) -> Option<Duration> {
-        let group = self.group_ids.get(&lease.candidates)?;
+        let group = self.group_ids.get(&lease.selected())?;
         let group = self.groups.get_mut(group)?;
         let releases = &mut group.releases;
         releases.plan_retry(target, &lease.namespace, earlier, now)

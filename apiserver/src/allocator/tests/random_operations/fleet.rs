@@ -61,6 +61,10 @@ impl Driver {
         } else {
             Ok(())
         };
+        if self.rng.random_bool(0.3) {
+            let geo = self.pick(&["eu", "us"]).unwrap();
+            proxy.labels.insert("geo".into(), geo.into());
+        }
         let uid = Arc::clone(&proxy.uid);
         self.observe_proxy(proxy);
         self.simulation.start_write_limits(&uid);

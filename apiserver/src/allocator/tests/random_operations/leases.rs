@@ -18,7 +18,7 @@ use crate::allocator::GrantOutcome;
 use crate::allocator::constraints::{Candidates, LeaseConstraints, SessionConstraint, SessionKey};
 use crate::allocator::disposition::LeaseDisposition;
 use crate::allocator::lease::{LeaseKey, NewLease, StoredLease, StoredState};
-use crate::allocator::tests::simulation::TTL;
+use crate::allocator::tests::simulation::{TTL, in_geo};
 
 /// Leases.
 impl Driver {
@@ -56,8 +56,12 @@ impl Driver {
         };
         let schemes = [Scheme::Http, Scheme::Https, Scheme::Socks5];
         let accepted_schemes = self.rng.random_range(2..=3);
+        // New members have the first label, only some present ones the second, and none the third.
+        let geo = self.pick(&["eu", "eu", "us", "us", "asia"]).unwrap();
+        let has_selector = candidates.pool().is_some() && self.rng.random_bool(0.3);
         LeaseConstraints {
             pools: Vec::new(),
+            selector: in_geo(geo).filter(|_| has_selector),
             candidates,
             target: self.pick(&TARGETS).unwrap().map(Into::into),
             schemes: schemes[..accepted_schemes].iter().collect(),
@@ -129,7 +133,7 @@ impl Driver {
                 assert!(has_quota, "{constraints:?}: {denial:?}");
                 assert!(cannot_wait, "{constraints:?}: {denial:?}");
                 assert!(free.is_empty(), "{constraints:?}: {denial:?}, but {free:?}");
-                let candidates = self.model.candidates(&constraints).len();
+                let candidates = self.model.number_in_denial(&constraints);
                 assert_eq!(denial.candidates, candidates);
                 assert_eq!(denial.counts.values().sum::<usize>(), candidates);
             },

@@ -17,7 +17,7 @@ use crate::allocator::lease::LeaseKey;
 use crate::allocator::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::proxy_info::{ProxyInfo, exit_id};
 use crate::allocator::sessions::Sessions;
-use crate::allocator::tests::simulation::for_target;
+use crate::allocator::tests::simulation::{for_target, in_geo};
 
 #[derive(Debug)]
 pub(super) struct Lease {
@@ -90,8 +90,23 @@ impl Model {
                 let selector = selector.as_ref().unwrap();
                 proxy.namespace == *namespace && selector.matches(&proxy.labels)
             },
+            Candidates::Selected { pool, .. } => {
+                let selector = selector.as_ref().unwrap();
+                proxy.pool.as_ref() == Some(pool) && selector.matches(&proxy.labels)
+            },
         };
         self.proxies.values().filter(accepts).collect()
+    }
+
+    /// The number of proxies that a denial counts: those that match the selector, and those whose
+    /// exit the session requires. If no member will ever match, it counts them all.
+    pub(super) fn number_in_denial(&self, lease: &LeaseConstraints) -> usize {
+        let mut proxies = self.candidates(lease);
+        if matches_new_members(lease) || proxies.iter().any(|proxy| is_selected(lease, proxy)) {
+            let required = self.required_exit(lease);
+            proxies.retain(|it| is_selected(lease, it) || required == Some(&exit_of(it)));
+        }
+        proxies.len()
     }
 
     /// The proxies that a lease may get now.
@@ -106,8 +121,10 @@ impl Model {
 
     /// Whether the target is paced, and the time for its next lease has not come.
     fn is_too_early(&self, lease: &LeaseConstraints) -> bool {
-        let next = pace_key(lease).and_then(|key| self.next_paced.get(&key));
-        self.pace(lease).is_some() && next.is_some_and(|next| *next > self.now)
+        paced_as(lease).iter().any(|lease| {
+            let next = pace_key(lease).and_then(|key| self.next_paced.get(&key));
+            self.pace(lease).is_some() && next.is_some_and(|next| *next > self.now)
+        })
     }
 
     fn may_take(&self, lease: &LeaseConstraints, proxy: &ProxyInfo) -> bool {
@@ -128,11 +145,12 @@ impl Model {
         proxy.accepting.is_ok() && self.leases_on(proxy) < proxy.max_leases
     }
 
-    /// Whether some candidates are leasable, and the lease fits none of them.
+    /// Whether new members would not match the selector, or the lease fits none of the leasable ones that do.
     pub(super) fn is_mismatch(&self, lease: &LeaseConstraints) -> bool {
         let mut leasable = self.candidates(lease);
-        leasable.retain(|proxy| proxy.accepting.is_ok());
-        !leasable.is_empty() && !leasable.iter().any(|proxy| fits(lease, proxy))
+        leasable.retain(|proxy| proxy.accepting.is_ok() && is_selected(lease, proxy));
+        let fits_none = !leasable.is_empty() && !leasable.iter().any(|proxy| fits(lease, proxy));
+        fits_none || !matches_new_members(lease)
     }
 
     fn leases_on(&self, proxy: &ProxyInfo) -> usize {
@@ -251,7 +269,26 @@ impl Model {
 }
 
 fn fits(lease: &LeaseConstraints, proxy: &ProxyInfo) -> bool {
-    lease.schemes.contains(proxy.scheme()) && proxy.allows_target(lease.target.as_deref())
+    is_selected(lease, proxy)
+        && lease.schemes.contains(proxy.scheme())
+        && proxy.allows_target(lease.target.as_deref())
+}
+
+fn is_selected(lease: &LeaseConstraints, proxy: &ProxyInfo) -> bool {
+    lease.selector.is_none() || lease.selector == in_geo(&proxy.labels["geo"])
+}
+
+fn matches_new_members(lease: &LeaseConstraints) -> bool {
+    lease.selector.is_none() || lease.selector == in_geo("eu")
+}
+
+/// A lease with a pool and a selector is paced like one for the pool, and like one for the selector.
+fn paced_as(lease: &LeaseConstraints) -> Vec<LeaseConstraints> {
+    let selected = lease.selector.is_some().then(|| LeaseConstraints {
+        candidates: lease.selected(),
+        ..lease.clone()
+    });
+    std::iter::once(lease.clone()).chain(selected).collect()
 }
 
 fn is_for(cooldown: &Cooldown, target: Option<&Arc<str>>) -> bool {
@@ -500,10 +537,12 @@ impl Model {
             let session = self.session_after_grant(&constraints, proxy);
             self.sessions.insert(key, session);
         }
-        if let Some((pace, key)) = self.pace(&constraints).zip(pace_key(&constraints))
-            && !joins_session
-        {
-            self.next_paced.insert(key, self.now + pace);
+        for paced in paced_as(&constraints) {
+            if let Some((pace, key)) = self.pace(&paced).zip(pace_key(&paced))
+                && !joins_session
+            {
+                self.next_paced.insert(key, self.now + pace);
+            }
         }
         let lease = Lease {
             proxy: Some(Arc::clone(proxy_uid)),

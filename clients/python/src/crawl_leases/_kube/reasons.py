@@ -18,6 +18,7 @@ class EndedBy(Enum):
 
 ENDED_BY = {
     "SiteBlocked": EndedBy.NOTHING,
+    "SelectorMismatch": EndedBy.NOTHING,
     "SessionExitGone": EndedBy.NOTHING,
     "OtherExit": EndedBy.NOTHING,
     "RotatingExit": EndedBy.NOTHING,
