@@ -102,7 +102,7 @@ spec:
     expression: |-
       [dyn({"name": dyn("POD_NAME"), "valueFrom": dyn({"fieldRef": {"fieldPath": "metadata.name"}})}),
        dyn({"name": "PX_POOL", "value": string(object.metadata.labels["crawl.example.com/connect"])})] +
-      ["session", "site"].filter(key, ("crawl.example.com/" + key) in variables.annotations)
+      ["selector", "session", "site"].filter(key, ("crawl.example.com/" + key) in variables.annotations)
         .map(key, dyn({"name": "PX_" + key.upperAscii(), "value": string(variables.annotations["crawl.example.com/" + key])}))
   - name: token
     expression: |-

@@ -141,7 +141,7 @@ export class Forwarder {
     // The options replace the same settings in the URL's user name.
     let parts = partsOf(name);
     const labels = Object.entries(selector).map(([key, value]) => `selector=${key}=${value}`);
-    if (pool || labels.length) parts = [...parts.filter((part) => !/^(pool|selector)=/.test(part)), ...labels];
+    if (labels.length) parts = [...parts.filter((part) => !part.startsWith("selector=")), ...labels];
     for (const [key, value] of Object.entries({ pool, session, site })) {
       if (value) parts = [...parts.filter((part) => !part.startsWith(`${key}=`)), `${key}=${value}`];
     }

@@ -15,7 +15,7 @@ export interface SiteResponse {
 export interface LeaseOptions {
   /** `NAME` or `NAMESPACE/NAME`. The default is the pool of the forwarder. */
   pool?: string;
-  /** The labels of the proxies, such as `{ geo: "eu" }`, instead of a pool. */
+  /** Labels that the proxies must have, such as `{ geo: "eu" }`. The default is the selector of the forwarder. */
   selector?: Record<string, string>;
   /** The name of a sticky session, such as an account. All its requests use the same exit. */
   session?: string;
@@ -62,7 +62,6 @@ export function checkOptions(options: LeaseOptions): void {
   const labels = isObject ? Object.entries(selector) : [];
   const isValid = labels.every(([key, value]) => typeof value === "string" && LABEL.test(`${key}=${value}`));
   check(isObject && isValid, 'selector must map labels to strings, such as { geo: "eu" }');
-  check(!(pool && labels.length), "pool and selector exclude each other: leave out one of them");
   for (const [name, value = false] of Object.entries({ rotate, knownBlocks, raiseRefused })) {
     check(typeof value === "boolean", `${name} must be true or false`);
   }

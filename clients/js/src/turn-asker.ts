@@ -13,7 +13,14 @@ import type { Asking } from "./page-state.js";
 
 /** Errors that waiting can remove, unless all their causes are permanent. */
 const TEMPORARY_REASON = /^(NoProxyAvailable|NoForwarder|LeaseAPIUnavailable|ProxyUnreachable|\w+Exceeded|TooMany\w+)$/;
-const PERMANENT_CAUSES = ["SiteBlocked", "TargetNotAllowed", "SchemeMismatch", "SessionExitGone", "RotatingExit"];
+const PERMANENT_CAUSES = [
+  "SiteBlocked",
+  "SelectorMismatch",
+  "TargetNotAllowed",
+  "SchemeMismatch",
+  "SessionExitGone",
+  "RotatingExit",
+];
 /** The time that a forwarder gets to begin listening, if it is started together with the crawler. */
 const START_SECONDS = 5;
 /** The pause before a page asks for a turn again after an error. */

@@ -1,4 +1,4 @@
-//! Parses the proxy user name of a client, which selects pool or labels, session and site, and checks its password.
+//! Parses the proxy user name of a client, which selects pool, labels, session and site, and checks its password.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ const KEYS: [&str; 4] = ["pool=", "selector=", "session=", "site="];
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Selection {
     pub(crate) pool: Option<PoolRef>,
-    /// The labels in the user name. They exclude a pool, and replace the forwarder's pool or selector.
+    /// The labels in the user name. They replace the forwarder's selector.
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) session: Option<String>,
     /// The host in `site=`.
@@ -97,9 +97,6 @@ impl Selection {
         }
         for (index, part) in user.split(',').enumerate() {
             selection.add_part(index + 1, part)?;
-        }
-        if selection.pool.is_some() && !selection.labels.is_empty() {
-            return Err("pool= and selector= exclude each other: leave out one of them".to_owned());
         }
         Ok(selection)
     }
@@ -237,9 +234,8 @@ impl Access<'_> {
 
     fn with_defaults(self, given: Selection) -> Selection {
         let lease = &self.config.lease;
-        let default_pool = lease.pool_ref.as_ref().filter(|_| given.labels.is_empty());
         Selection {
-            pool: given.pool.or_else(|| default_pool.cloned()),
+            pool: given.pool.or_else(|| lease.pool_ref.clone()),
             labels: given.labels,
             session: given.session.or_else(|| lease.session.clone()),
             site: given.site.or_else(|| lease.target.clone()),
@@ -282,7 +278,6 @@ mod tests {
             ("selector=geo=e u", "the selector must be one label"),
             ("selector=geo=eu,tier=gold", "selector= before each label"),
             ("selector=geo=eu,selector=geo=us", "the same label twice"),
-            ("selector=geo=eu,pool=eu", "exclude each other"),
             ("site=a b", "the site must be a host"),
             ("a\nb", "the session must have"),
             (&"a".repeat(129), "the session must have"),

@@ -39,7 +39,7 @@ Examples:
 /// Use the fleet through one proxy URL.
 ///
 /// Runs a proxy for HTTP and SOCKS5 on loopback, which takes, renews and releases leases in your name. The user name of
-/// a client is a session, or pool=NAME,session=NAME,site=HOST, where selector=KEY=VALUE can replace the pool. The password is
+/// a client is a session, or any parts of pool=NAME,selector=KEY=VALUE,session=NAME,site=HOST. The password is
 /// ignored.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -52,7 +52,7 @@ pub(crate) struct Connect {
     #[command(flatten)]
     pool: PoolFlags,
 
-    /// Lease any proxy with these labels, instead of from a pool. For example geo=eu,tier!=free.
+    /// Lease only proxies with these labels, for example geo=eu,tier!=free.
     #[arg(short = 'l', long, env = "PX_SELECTOR", value_name = "SELECTOR")]
     selector: Option<String>,
 
@@ -265,11 +265,6 @@ impl Connect {
         }
         let flag = "--selector or PX_SELECTOR:";
         lease.selector = parse_flag(flag, self.selector.as_deref(), parse_selector)?;
-        if lease.pool_ref.is_some() && lease.selector.is_some() {
-            return Err(Error::Usage(format!(
-                "{flag} it excludes --pool and {POOL_VARIABLE}, so leave out either the labels or the pool"
-            )));
-        }
         lease.session = parse_flag(
             "--session or PX_SESSION",
             self.session.as_deref(),

@@ -216,6 +216,7 @@ async fn check_annotations(pods: &Pods) {
     annotated["metadata"]["annotations"] = json!({
         "crawl.example.com/session": "\" + $(POD_NAME)",
         "crawl.example.com/site": "shop.example.com",
+        "crawl.example.com/selector": "geo in (de,at)",
         "crawl.example.com/no-proxy": "redis,10.0.0.0/8",
     });
     let spec = pods.admit(&annotated).await["spec"].take();
@@ -224,6 +225,7 @@ async fn check_annotations(pods: &Pods) {
     // `valueFrom`, so `environment` gives it the value `from-source`.
     assert_eq!(sidecar["PX_SESSION"], "\" + from-source");
     assert_eq!(sidecar["PX_SITE"], "shop.example.com");
+    assert_eq!(sidecar["PX_SELECTOR"], "geo in (de,at)");
     assert_eq!(
         no_proxy(&spec["containers"][0]),
         format!("{DIRECT},redis,10.0.0.0/8")

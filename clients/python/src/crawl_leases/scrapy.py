@@ -37,7 +37,7 @@ from twisted.internet.error import TimeoutError as TwistedTimeoutError
 
 from ._lease.exit import hide_password
 from ._lease.lease import Client
-from ._lease.wanted import Source, Wanted, at_least, session_name, source_of
+from ._lease.wanted import Source, Wanted, at_least, session_name, source_of, split_source
 from ._log.crawl_log import CrawlLog
 from ._page.crawl import Crawl
 from ._page.page import Page
@@ -156,16 +156,12 @@ class LeaseMiddleware:
         return cls(crawler)
 
     def _source_for(self, request: Request) -> Source:
-        """Returns the pool or the selector for this request. Its `meta` wins over the settings."""
-        pool = request.meta.get("lease_pool")
+        """Returns the pool and the selector for this request. Each key of its `meta` replaces only its own setting."""
+        pool, labels = split_source(self._source)
         selector = request.meta.get("lease_selector")
-        if pool or selector is not None:
-            return source_of(pool, selector, ("lease_pool", "lease_selector"))
-        # An empty lease_pool lifts the pool of the settings, but not their selector.
-        settings_name_pool = isinstance(self._source, str)
-        if settings_name_pool and "lease_pool" in request.meta:
-            return None
-        return self._source
+        if selector is None:
+            selector = dict(labels or ())
+        return source_of(request.meta.get("lease_pool", pool), selector, ("lease_pool", "lease_selector"))
 
     async def process_request(self, request: Request) -> Request | None:
         """Gives the request a proxy and returns None, or returns a copy of it that goes back to the scheduler."""
@@ -504,9 +500,8 @@ class LeaseMiddleware:
 
     def _close_spider(self, error: LeaseError) -> None:
         if not self._stop.has_failed:
-            name = "CRAWL_LEASES_SELECTOR" if isinstance(self._source, tuple) else "CRAWL_LEASES_POOL"
-            value = self._crawler.settings.get(name)
-            log.error("the spider is closed, because it cannot lease proxies (%s=%r): %s", name, value, error)
+            source = options.describe_source(self._crawler)
+            log.error("the spider is closed, because it cannot lease proxies (%s): %s", source, error)
             self._stop.fail()
 
 
@@ -515,5 +510,5 @@ def _is_about_one_request(error: LeaseError) -> bool:
     if isinstance(error, UnusableProxies):
         return True
     if isinstance(error, NoProxyAvailable):
-        return error.causes.keys() != {"SchemeMismatch"}
+        return error.causes.keys() not in ({"SchemeMismatch"}, {"SelectorMismatch"})
     return isinstance(error, ApiError) and "spec.session" in error.fields

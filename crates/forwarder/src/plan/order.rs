@@ -40,9 +40,8 @@ impl State {
         spec.wait_seconds = 0;
         if selection.pool.is_some() {
             spec.pool_ref = selection.pool;
-            spec.selector = None;
-        } else if !selection.labels.is_empty() {
-            spec.pool_ref = None;
+        }
+        if !selection.labels.is_empty() {
             spec.selector = None;
             spec.selector.get_or_insert_default().match_labels = Some(selection.labels);
         }

@@ -62,8 +62,7 @@ impl Settings {
         fn labels_of(spec: &ProxyLeaseSpec) -> Option<&BTreeMap<String, String>> {
             spec.selector.as_ref()?.match_labels.as_ref()
         }
-        let has_defaults = key.selection.pool.is_none() && key.selection.labels.is_empty();
-        let defaults = labels_of(&self.lease).filter(|_| has_defaults);
+        let defaults = labels_of(&self.lease).filter(|_| key.selection.labels.is_empty());
         let own = defaults.unwrap_or(&key.selection.labels);
         let mut wanted = labels_of(spec).into_iter().flatten();
         wanted.any(|(label, value)| own.get(label).is_some_and(|own| own != value))

@@ -33,6 +33,9 @@ Examples:
   # Wait up to 30 seconds for a proxy with these labels, and use it in this shell
   eval \"$(kubectl create lease -l geo=eu,tier!=free --wait 30s -o env)\"
 
+  # Lease a proxy with the label geo=de from the pool dc of the namespace fleet
+  kubectl create lease --pool fleet/dc -l geo=de
+
   # Print a manifest for the pool eu of the namespace fleet
   kubectl create lease shop-0 --pool fleet/eu --dry-run=client -o yaml";
 

@@ -22,8 +22,8 @@ pub(crate) struct LeaseFlags {
     #[command(flatten)]
     pub(crate) pool: PoolFlags,
 
-    /// Lease any proxy with these labels, for example geo=eu,tier!=free.
-    #[arg(short = 'l', long, value_name = "SELECTOR", value_parser = parse_selector, conflicts_with = "pool")]
+    /// Lease only a proxy with these labels, for example geo=eu,tier!=free.
+    #[arg(short = 'l', long, value_name = "SELECTOR", value_parser = parse_selector)]
     selector: Option<LabelSelector>,
 
     /// Site that you crawl, as a host name or URL.
@@ -182,6 +182,8 @@ mod tests {
             "shop-0",
             "--pool",
             "fleet/eu",
+            "-l",
+            "geo=de",
             "--site",
             "shop.example.com",
             "--session",
@@ -205,6 +207,7 @@ mod tests {
                 "metadata": {"name": "shop-0", "namespace": "crawlers"},
                 "spec": {
                     "poolRef": {"name": "eu", "namespace": "fleet"}, "target": "shop.example.com",
+                    "selector": {"matchLabels": {"geo": "de"}},
                     "session": "account-7", "ttlSeconds": 300, "waitSeconds": 30, "schemes": ["http", "socks5"],
                 },
             })
@@ -230,8 +233,7 @@ mod tests {
     #[test]
     fn contradicting_and_malformed_flags_are_refused() {
         for args in [
-            &["--pool", "eu", "--selector", "geo=eu"][..],
-            &["--site", "a.example", "--site", "b.example"],
+            &["--site", "a.example", "--site", "b.example"][..],
             &["--ttl", "5s"],
             &["--wait", "never"],
             &["--scheme", "ftp"],

@@ -51,10 +51,11 @@ async fn tunnels_of_both_protocols_go_through_proxies_of_each_scheme_and_can_be_
 }
 
 #[tokio::test]
-async fn a_user_name_replaces_the_pool_or_the_selector_of_the_forwarder() {
+async fn a_user_name_replaces_only_the_pool_or_the_selector_that_it_names() {
     // The expected poolRef and selector of a lease.
     let by_pool = json!([{"name": "eu"}, null]);
     let by_selector = json!([null, {"matchLabels": {"geo": "eu"}}]);
+    let by_both = json!([by_pool[0], by_selector[1]]);
     for (flags, variables, default) in [
         (&[][..], [("PX_POOL", "eu"), ("PX_SELECTOR", "")], &by_pool),
         (
@@ -64,8 +65,8 @@ async fn a_user_name_replaces_the_pool_or_the_selector_of_the_forwarder() {
         ),
         (
             &["-l", "geo=eu"],
-            [("PX_POOL", ""), ("PX_SELECTOR", "")],
-            &by_selector,
+            [("PX_POOL", "eu"), ("PX_SELECTOR", "")],
+            &by_both,
         ),
     ] {
         let forwarder = Forwarder::start_with("http", flags, &variables).await;
@@ -74,11 +75,11 @@ async fn a_user_name_replaces_the_pool_or_the_selector_of_the_forwarder() {
             ("YTp4", default),
             (
                 "cG9vbD11cyxzZXNzaW9uPWE6eA==",
-                &json!([{"name": "us"}, null]),
+                &json!([{"name": "us"}, default[1]]),
             ),
             (
                 "c2VsZWN0b3I9Z2VvPXVzLHNlbGVjdG9yPXRpZXI9Z29sZCxzZXNzaW9uPWE6eA==",
-                &json!([null, {"matchLabels": {"geo": "us", "tier": "gold"}}]),
+                &json!([default[0], {"matchLabels": {"geo": "us", "tier": "gold"}}]),
             ),
         ] {
             let header = format!("Proxy-Authorization: Basic {user}\r\n");

@@ -134,7 +134,7 @@ class _Lease:
     ttl: seconds after which the lease ends if this process dies. Until then it is renewed.
     session: an identity of your crawler, such as an account. The same session gets the same exit again.
     name: name of the lease. A restarted worker that uses the same name gets the same lease.
-    selector: labels of the proxies, instead of a pool.
+    selector: labels that the proxy must have.
     schemes: the kinds of proxies that the HTTP library can use: http, https, socks5.
     pace: whether requests keep the rate that the server sets for the target. It is on for `lease`, whose properties
         wait for their turn. It is off for `alease`, because each request must then `await proxy.ready()`.
@@ -160,7 +160,7 @@ class _Lease:
         ttl = whole_seconds("ttl", ttl)
         wait = whole_seconds("wait", wait)
         pace = self._PACES_BY_DEFAULT if pace is None else switch("pace", pace)
-        _, labels = split_source(source_of(None, selector or None))  # The server refuses it together with a pool.
+        _, labels = split_source(source_of(None, selector or None))
         self._wanted = Wanted(pool, target, labels, tuple(schemes), ttl, wait, name, session_name(session), pace)
         self._holding: Holding | None = None
         #: The ID of the process that has entered the `with` block.

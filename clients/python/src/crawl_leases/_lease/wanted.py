@@ -4,7 +4,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from ..errors import ApiError, ConfigurationError
@@ -14,8 +14,17 @@ LARGEST_NUMBER = 2**31 - 1
 
 #: The keys and values of a selector, sorted.
 Labels = tuple[tuple[str, str], ...]
-#: Where proxies come from: a pool, the proxies with some labels, or all proxies of the namespace.
-Source = str | Labels | None
+
+
+class Selected(NamedTuple):
+    """The proxies with some labels, in a pool or else in the namespace."""
+
+    pool: str | None
+    labels: Labels
+
+
+#: Where proxies come from: a whole pool, the proxies with some labels, or all proxies of the namespace.
+Source = str | Selected | None
 
 
 @dataclass(frozen=True)
@@ -41,7 +50,7 @@ class Wanted:
 
     @property
     def source(self) -> Source:
-        return self.pool or self.selector
+        return join_source(self.pool, self.selector)
 
     @property
     def host(self) -> str:
@@ -59,8 +68,12 @@ class Wanted:
 
     def may_share_proxies(self, other: "Wanted") -> bool:
         """Whether the two leases could get the same proxies, as far as their pools and labels show."""
-        if self.pool and other.pool:
-            return self.pool_name == other.pool_name
+        if self.pool and other.pool and self.pool_name != other.pool_name:
+            return False
+        return self.may_share_labels(other)
+
+    def may_share_labels(self, other: "Wanted") -> bool:
+        """Whether one proxy could match the selectors of both leases."""
         labels = dict(self.selector or ())
         return all(labels.get(key, value) == value for key, value in other.selector or ())
 
@@ -87,7 +100,7 @@ class Wanted:
 
 
 def source_of(pool: str | None, selector: object, names: tuple[str, str] = ("pool", "selector")) -> Source:
-    """Checks the pool and the selector, and returns the one that is set. Errors call them by `names`."""
+    """Checks the pool and the selector, and returns what they choose. Errors call them by `names`."""
     pool_option, selector_option = names
     if pool and not isinstance(pool, str):
         raise ConfigurationError(
@@ -99,14 +112,16 @@ def source_of(pool: str | None, selector: object, names: tuple[str, str] = ("poo
         raise ConfigurationError(
             f'{selector_option} must map labels to strings, such as {{"geo": "eu"}}, not {selector!r}'
         )
-    if pool and selector:
-        raise ConfigurationError(f"{pool_option} and {selector_option} exclude each other: leave out one of them")
-    return pool or tuple(sorted(selector.items())) or None
+    return join_source(pool, tuple(sorted(selector.items())))
+
+
+def join_source(pool: str | None, labels: Labels | None) -> Source:
+    return Selected(pool or None, labels) if labels else pool or None
 
 
 def split_source(source: Source) -> tuple[str | None, Labels | None]:
-    """Returns the pool and the selector, of which at most one is set."""
-    return (source, None) if isinstance(source, str) else (None, source)
+    """Returns the pool and the selector."""
+    return source if isinstance(source, Selected) else (source, None)
 
 
 def session_name(session: object) -> str | None:

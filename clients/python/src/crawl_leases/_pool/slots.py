@@ -351,7 +351,8 @@ def _may_use_slot(needy: Site, holder: Site, member: Member) -> bool:
         return False
     if _compete(needy, holder):
         return True
-    if needy.wanted.selector:
+    has_only_selector = needy.wanted.selector and not needy.wanted.pool
+    if has_only_selector or not needy.wanted.may_share_labels(holder.wanted):
         return False
     wanted_pool = needy.wanted.pool_name
     pool_of_slot = member.exit.pool

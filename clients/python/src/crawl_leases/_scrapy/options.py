@@ -23,6 +23,12 @@ def configured_source(crawler: Crawler) -> Source:
     return source_of(pool, selector, names)
 
 
+def describe_source(crawler: Crawler) -> str:
+    """Returns the settings that choose the proxies, with their values."""
+    names = [name for name in ("CRAWL_LEASES_POOL", "CRAWL_LEASES_SELECTOR") if crawler.settings.get(name)]
+    return ", ".join(f"{name}={crawler.settings.get(name)!r}" for name in names or ["CRAWL_LEASES_POOL"])
+
+
 def configured_deadline(crawler: Crawler) -> float:
     seconds = crawler.settings.get("CRAWL_LEASES_DEADLINE")
     if isinstance(seconds, str):
