@@ -1,4 +1,5 @@
-//! Computes how many proxies a pool needs for its leases. The child module `leases_served` explains why crawlers wait.
+//! Computes how many proxies a pool needs for its leases. The child module `need` explains that number, and
+//! `leases_served` why crawlers wait.
 //!
 //! The lease API counts the active, waiting and denied leases of each pool in a LeaseDemand object. An AutoScaler's metric of that
 //! type turns these counts into a load, of which each proxy serves `targetPerReplica`.
@@ -9,11 +10,13 @@
 //! its probes until cloud-init has finished, so counting it would add a machine for each machine that was added.
 
 mod leases_served;
+mod need;
 
 use crawl_api::lease::denial::{EndedBy, Reason, SURPLUS};
 use crawl_api::lease_demand::LeaseDemandStatus;
 
 pub(super) use self::leases_served::Growth;
+use self::need::Need;
 use super::metrics::Metric;
 
 /// The names of those reasons for a proxy not being leasable that end with this event, such as a repair.
@@ -57,36 +60,45 @@ impl Demand {
         }
     }
 
-    /// The value of the metric: the number of proxies that the pool needs, times `targetPerReplica`.
+    /// The load for the engine: the number of proxies that the pool needs, times `targetPerReplica`.
     pub(super) fn load(&self) -> f64 {
-        let usable = self.usable_proxies_needed();
-        // A pool that no lease needs gets no substitutes, so that it can shrink to zero.
-        let substitutes = if usable > 0.0 {
-            self.members_to_make_up_for()
-        } else {
-            0
-        };
-        (usable + f64::from(substitutes)) * self.target_per_replica
+        (self.usable_proxies_needed() + f64::from(self.substitutes())) * self.target_per_replica
+    }
+
+    /// The load that stands for one replica.
+    pub(super) const fn load_per_replica(&self) -> f64 {
+        self.target_per_replica
     }
 
     /// The number of leasable proxies that the pool needs. It is the highest of four needs: for all leases together, for the
     /// busiest site, for exits in cooldown, and for a lease that waits although those sums fit.
     fn usable_proxies_needed(&self) -> f64 {
-        self.proxies_for_leases()
-            .max(self.proxies_for_busiest_site())
-            .max(self.proxies_for_cooldowns().into())
-            .max(self.proxies_for_waiting_lease().into())
+        let needs = Need::ALL.map(|need| self.proxies_for(need));
+        needs.into_iter().fold(0.0, f64::max)
+    }
+
+    fn proxies_for(&self, need: Need) -> f64 {
+        match need {
+            Need::AllLeases => self.proxies_for_leases(),
+            Need::BusiestSite => self.proxies_for_busiest_site(),
+            Need::Cooldowns => self.proxies_for_cooldowns().into(),
+            Need::WaitingLease => self.proxies_for_waiting_lease().into(),
+        }
     }
 
     /// The proxies for the site with the most leases, of which each exit takes only `maxLeasesPerTarget`.
     fn proxies_for_busiest_site(&self) -> f64 {
+        let per_exit = self.status.max_leases_per_target.max(1);
+        f64::from(self.leases_of_busiest_site()) / f64::from(per_exit)
+    }
+
+    fn leases_of_busiest_site(&self) -> i32 {
         let scaling = self.status.for_scaling;
-        let leases = if self.count_cooldown {
+        if self.count_cooldown {
             scaling.largest_target_wanted_with_cooldown
         } else {
             scaling.largest_target_wanted
-        };
-        f64::from(leases) / f64::from(self.status.max_leases_per_target.max(1))
+        }
     }
 
     /// The proxies that serve all leases although some exits are in cooldown. It is 0 unless the pool grows for cooldowns.
@@ -116,9 +128,7 @@ impl Demand {
 
     /// The proxies for the leases of all sites together, with the spare slots that `targetPerReplica` asks for.
     fn proxies_for_leases(&self) -> f64 {
-        // Extra leases are those that crawlers have taken beyond their need, because exits were free.
-        let needed = (self.status.active - self.status.extra.unwrap_or(0)).max(0);
-        let leases = f64::from(needed) + f64::from(self.unserved());
+        let leases = f64::from(self.needed_leases());
         let with_spare_slots = leases / self.leases_per_proxy();
         let all_wait_at_site_limit = self.status.at_site_limit.is_some() && self.unserved() == 0;
         match self.leases_per_member {
@@ -130,6 +140,13 @@ impl Demand {
             },
             Some(_) | None => with_spare_slots,
         }
+    }
+
+    /// The leases that have a proxy, and those for which the pool grows.
+    fn needed_leases(&self) -> i32 {
+        // Extra leases are those that crawlers have taken beyond their need, because exits were free.
+        let active = (self.status.active - self.status.extra.unwrap_or(0)).max(0);
+        active.saturating_add(self.unserved())
     }
 
     /// Leases without a proxy for which the pool grows.
@@ -163,9 +180,10 @@ impl Demand {
     /// The number of members that have worked before but accept no leases now. The pool gets a substitute for each.
     ///
     /// Members that have never worked do not count, because with a broken template each substitute would need another. Surplus
-    /// members do not count either, or the pool would never shrink.
-    fn members_to_make_up_for(&self) -> i32 {
-        if !self.can_grow() {
+    /// members do not count either, or the pool would never shrink. A pool that no lease needs gets no substitutes, so that it can
+    /// shrink to zero.
+    fn substitutes(&self) -> i32 {
+        if !self.can_grow() || self.usable_proxies_needed() <= 0.0 {
             return 0;
         }
         reasons_ended_by(EndedBy::Recovery)

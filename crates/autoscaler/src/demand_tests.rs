@@ -75,6 +75,81 @@ fn a_pool_has_enough_usable_proxies_for_all_leases_and_for_the_busiest_site() {
     }
 }
 
+#[test]
+fn the_need_that_decides_is_told_with_its_number_of_leases() {
+    let spare = "and a proxy should have 2 (targetPerReplica)";
+    for (fields, recommended, reason, leases, message) in [
+        (
+            json!({"notLeasable": {"Cordoned": 1}}),
+            0,
+            "AllLeases",
+            0,
+            "no lease needs a proxy",
+        ),
+        // Its site needs one proxy too, which explains nothing.
+        (
+            json!({"active": 1, "largestTargetWanted": 1}),
+            1,
+            "AllLeases",
+            1,
+            &format!("1 lease is held or wanted, {spare}"),
+        ),
+        (
+            json!({"active": 40, "extra": 24}),
+            8,
+            "AllLeases",
+            16,
+            &format!(
+                "16 leases are held or wanted besides 24 that crawls took only because exits were free, {spare}"
+            ),
+        ),
+        (
+            json!({"active": 5, "largestTargetWanted": 4, "notLeasable": {"Cordoned": 1}}),
+            6,
+            "BusiestSite",
+            4,
+            "4 leases are for one site, and each needs its own exit (maxLeasesPerTarget); 1 more makes up for \
+             proxies that are cordoned, drained or unhealthy; without headroom and tolerance, it would need 5",
+        ),
+        (
+            json!({"active": 3, "waiting": 1, "leasable": 2}),
+            3,
+            "WaitingLease",
+            1,
+            "1 lease waits for a proxy other than the present 2",
+        ),
+        (
+            json!({"deniedInCooldown": 4, "proxiesWantedWithCooldown": 6}),
+            6,
+            "Cooldowns",
+            4,
+            "4 leases are held or wanted, and exits are in cooldown for them (countCooldown)",
+        ),
+    ] {
+        let mut demand = demand(&fields);
+        demand.count_cooldown = reason == "Cooldowns";
+        let need = demand.explain(recommended);
+        let found = (&*need.reason, demand.deciding_leases(), &*need.message);
+        assert_eq!(found, (reason, leases, message), "{fields}");
+    }
+}
+
+#[test]
+fn the_need_names_the_setting_that_counts() {
+    let mut demand = demand(&json!({"active": 20}));
+    demand.target_per_replica = 10.0;
+    let message = demand.explain(4).message;
+    assert!(message.ends_with("takes 5 (maxLeases)"), "{message}");
+    demand.status.for_scaling.largest_target_wanted = 18;
+    demand.status.max_leases_per_target = 3;
+    assert_eq!(
+        demand.explain(6).message,
+        "18 leases are for one site, and an exit takes 3 of them (maxLeasesPerTarget)"
+    );
+    let message = at_site_limit(12, 0).explain(4).message;
+    assert!(message.ends_with("at the limit of their site"), "{message}");
+}
+
 /// Ten leases of one site wait, and `forScaling` says that cooldowns are the only cause. The pool grows for them only with
 /// `countCooldown`, and then needs a proxy for each, because a site may have one lease on each proxy.
 #[test]

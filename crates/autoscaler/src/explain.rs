@@ -5,20 +5,26 @@ use scaling::Reason;
 
 use super::in_memory_state::Evaluation;
 
-/// The value of each metric, such as `requests is 900 and needs 9`.
+/// The value of each metric, such as `requests is 900 and needs 9`. For the demand of a pool, it is the need that decides.
 pub(super) fn describe_values(scaler: &AutoScaler, evaluation: &Evaluation) -> String {
     let metrics = scaler.spec.metrics.iter().zip(&evaluation.decision.metrics);
-    let values = metrics.map(|(metric, decision)| {
-        let name = &metric.name;
-        match decision.sample {
-            Ok(reading) => {
-                let value = (reading.load * 1000.0).round() / 1000.0;
-                let needed = decision.recommended.unwrap_or_default();
-                format!("{name} is {value} and needs {needed}")
-            },
-            Err(failure) => format!("{name} failed ({failure})"),
-        }
-    });
+    let values = metrics
+        .zip(&evaluation.values)
+        .map(|((metric, decision), value)| {
+            let name = &metric.name;
+            let needed = decision.recommended.unwrap_or_default();
+            match (decision.sample, &value.demand) {
+                (Ok(_), Some(demand)) => {
+                    let need = demand.explain(needed).message;
+                    format!("{name} needs {needed}, because {need}")
+                },
+                (Ok(reading), None) => {
+                    let value = (reading.load * 1000.0).round() / 1000.0;
+                    format!("{name} is {value} and needs {needed}")
+                },
+                (Err(failure), _) => format!("{name} failed ({failure})"),
+            }
+        });
     values.collect::<Vec<_>>().join(", ")
 }
 

@@ -97,8 +97,17 @@ impl Forecasters {
 }
 
 /// Describes a forecast for the status. Loads are rounded to three digits, so that the status does not change while they stay.
-pub(super) fn describe(forecast: &Forecast, settings: &ScalingForecast) -> ForecastResult {
-    let round = |load: f64| format!("{load:.2e}").parse().unwrap_or(load);
+/// With `load_per_replica`, they are given in replicas, because the load of a pool's demand means nothing to its owner.
+pub(super) fn describe(
+    forecast: &Forecast,
+    settings: &ScalingForecast,
+    load_per_replica: Option<f64>,
+) -> ForecastResult {
+    let unit = load_per_replica.map_or("", |_| " replicas");
+    let round = |load: f64| {
+        let value = load / load_per_replica.unwrap_or(1.0);
+        format!("{value:.2e}").parse().unwrap_or(value)
+    };
     let off = |state: &str, cause: &str| ForecastResult {
         state: state.to_owned(),
         value: None,
@@ -122,7 +131,7 @@ pub(super) fn describe(forecast: &Forecast, settings: &ScalingForecast) -> Forec
                 state: "On".to_owned(),
                 value: Some(with_margin),
                 message: format!(
-                    "{expected} in {} s, mostly from {basis}; {with_margin} with the margin for its recent error of {:.0} %",
+                    "{expected}{unit} in {} s, mostly from {basis}; {with_margin} with the margin for its recent error of {:.0} %",
                     settings.look_ahead_seconds,
                     error * 100.0
                 ),
@@ -159,7 +168,7 @@ mod tests {
             let now = Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute);
             let samples = [Measurement::Total(400.0).reading()];
             let forecast = forecasters.observe(scaler, &samples, now)[0];
-            describe(&forecast, &scaler.spec.forecast.unwrap())
+            describe(&forecast, &scaler.spec.forecast.unwrap(), None)
         };
         let mut first = Forecasters::default();
         for minute in 0..40 {
@@ -181,6 +190,19 @@ mod tests {
         // An invalid history is ignored.
         scaler.status.get_or_insert_default().forecast_history = Some("{".to_owned());
         assert_eq!(Forecasters::restore(&scaler).serialize(), None);
+    }
+
+    #[test]
+    fn the_forecast_of_a_pool_is_told_in_replicas() {
+        let forecast = Forecast::On {
+            expected: 10.0,
+            with_margin: 12.0,
+            error: 0.2,
+            basis: Basis::Trend,
+        };
+        let result = describe(&forecast, &ScalingForecast::new(60), Some(4.0));
+        let expected = "2.5 replicas in 60 s, mostly from the trend; 3 with the margin";
+        assert!(result.message.starts_with(expected), "{result:?}");
     }
 
     #[test]

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use scaling::{Decision, Reason};
 
 use super::conditions::{OPTIONAL_CONDITIONS, build_conditions, compute_progress};
+use super::demand::Demand;
 use super::explain::explain;
 use super::forecasts::describe;
 use super::in_memory_state::Evaluation;
@@ -151,19 +152,30 @@ fn describe_metrics(state: &State<'_>, evaluation: &Evaluation) -> Vec<MetricRes
         decision,
     } = evaluation;
     let spec = &state.scaler.spec;
-    let forecast =
-        |index: usize| Some(describe(forecasts.get(index)?, &spec.effective_forecast()?));
+    let forecast = |index: usize, demand: Option<&Demand>| {
+        let settings = spec.effective_forecast()?;
+        let per_replica = demand.map(Demand::load_per_replica);
+        Some(describe(forecasts.get(index)?, &settings, per_replica))
+    };
     spec.metrics
         .iter()
         .zip(values)
         .zip(&decision.metrics)
         .enumerate()
-        .map(|(index, ((metric, value), decision))| MetricResult {
-            name: metric.name.clone(),
-            value: value.sample.ok().map(|reading| reading.load),
-            recommended_replicas: decision.recommended,
-            failure: value.problem.clone(),
-            forecast: forecast(index),
+        .map(|(index, ((metric, value), decision))| {
+            let demand = value.demand.as_ref();
+            let leases = demand.map(|demand| f64::from(demand.deciding_leases()));
+            let load = value.sample.ok().map(|reading| reading.load);
+            MetricResult {
+                name: metric.name.clone(),
+                value: leases.or(load),
+                need: demand
+                    .zip(decision.recommended)
+                    .map(|(demand, recommended)| demand.explain(recommended)),
+                recommended_replicas: decision.recommended,
+                failure: value.problem.clone(),
+                forecast: forecast(index, demand),
+            }
         })
         .collect()
 }

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use controller_kit::{patch_params, post_params};
-use crawl_api::autoscale::auto_scaler::{AutoScaler, AutoScalerStatus};
+use crawl_api::autoscale::auto_scaler::{AutoScaler, AutoScalerStatus, PoolNeed};
 use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -29,6 +29,9 @@ use super::target::Written;
 
 /// The shortest time between two writes that change only details, such as the value of a metric.
 const DETAILS_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The same if the need of a pool has changed. Its owner compares that with the leases that exist now.
+const NEED_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Writes the status of one AutoScaler during one reconcile.
 pub(super) struct StatusWriter<'a> {
@@ -78,9 +81,14 @@ impl<'a> StatusWriter<'a> {
         // The metrics follow the new status even if its write waits.
         ctx.metrics.set_status(state.scaler, &status);
 
+        let interval = if needs(&before).eq(needs(&status)) {
+            DETAILS_INTERVAL
+        } else {
+            NEED_INTERVAL
+        };
         let was_written_recently = memory
             .status_written
-            .is_some_and(|last| elapsed.saturating_sub(last) < DETAILS_INTERVAL);
+            .is_some_and(|last| elapsed.saturating_sub(last) < interval);
         let can_wait = was_written_recently
             && !replaces_predecessor
             && differs_only_in_details(&before, &status);
@@ -147,6 +155,11 @@ fn serialize_changes(engine: &Memory) -> Option<String> {
     let mut changes = engine.clone();
     changes.forget_observations();
     serde_json::to_string(&changes).ok()
+}
+
+fn needs(status: &AutoScalerStatus) -> impl Iterator<Item = &PoolNeed> {
+    let metrics = status.last_decision.iter().flat_map(|it| &it.metrics);
+    metrics.filter_map(|metric| metric.need.as_ref())
 }
 
 /// Whether two statuses differ only in details, whose write may wait for [`DETAILS_INTERVAL`].

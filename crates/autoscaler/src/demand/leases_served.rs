@@ -6,7 +6,7 @@ use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions::ConditionUpdate;
 use crawl_api::lease::denial::{EndedBy, SURPLUS};
 use crawl_api::lease_demand::{DELETING, STARTING};
-use runtime_kit::plural::{count, count_with};
+use runtime_kit::plural::count_with;
 use runtime_kit::shell;
 
 use super::{Demand, reasons_ended_by};
@@ -25,24 +25,12 @@ pub(crate) enum Growth<'a> {
 impl Demand {
     /// Builds the condition `LeasesServed`, which says whether crawlers wait, and why.
     pub(crate) fn leases_served(&self, growth: Growth<'_>) -> ConditionUpdate {
-        let cause = self.find_cause(growth);
-        let mut parts: Vec<_> = cause.iter().map(|(_, message)| message.clone()).collect();
-        if self.members_to_make_up_for() > 0 {
-            parts.push(format!(
-                "the value includes {} for those that are cordoned, drained or unhealthy",
-                count(self.members_to_make_up_for(), "proxy")
-            ));
+        match self.find_cause(growth) {
+            Some((reason, message)) => {
+                ConditionUpdate::new(c::LEASES_SERVED, false, reason, message)
+            },
+            None => ConditionUpdate::new(c::LEASES_SERVED, true, c::REASON_NO_LEASE_WAITS, ""),
         }
-        if self.leases_per_proxy() < self.target_per_replica {
-            parts.push(format!(
-                "maxLeases of the pool ({}) counts instead of the higher targetPerReplica",
-                self.leases_per_proxy()
-            ));
-        }
-        let reason = cause
-            .as_ref()
-            .map_or(c::REASON_NO_LEASE_WAITS, |(reason, _)| reason);
-        ConditionUpdate::new(c::LEASES_SERVED, cause.is_none(), reason, parts.join("; "))
     }
 
     /// The reason and the message for the leases that have no proxy, or None if all have one.

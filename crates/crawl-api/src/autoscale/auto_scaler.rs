@@ -85,6 +85,13 @@ use super::{OBJECT_NAME, ScaleTargetRef};
         json_path = ".status.hold.reason",
         description = "What keeps the replicas from following the load",
         priority = 1
+    ),
+    printcolumn(
+        name = "Need",
+        type_ = "string",
+        json_path = ".status.lastDecision.metrics[*].need.message",
+        description = "Why the leases of a pool need its proxies",
+        priority = 1
     )
 )]
 #[serde(rename_all = "camelCase")]
@@ -382,6 +389,7 @@ impl MetricResult {
         Self {
             name: name.to_owned(),
             value: None,
+            need: None,
             recommended_replicas: None,
             failure: None,
             forecast: None,
@@ -474,9 +482,12 @@ pub struct LastDecision {
 pub struct MetricResult {
     /// The name of the metric.
     pub name: String,
-    /// The load of the whole workload.
+    /// The load of the whole workload. For the type LeaseDemand, it is the number of leases that `need` names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<f64>,
+    /// For the type LeaseDemand: the need that asks for the most proxies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub need: Option<PoolNeed>,
     /// The replicas that the load needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recommended_replicas: Option<u32>,
@@ -486,6 +497,16 @@ pub struct MetricResult {
     /// What its forecast said, if the AutoScaler has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forecast: Option<ForecastResult>,
+}
+
+/// The need that decides the size of a pool.
+#[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct PoolNeed {
+    /// AllLeases, BusiestSite, Cooldowns or WaitingLease.
+    pub reason: String,
+    /// The need in words, with its number of leases.
+    pub message: String,
 }
 
 /// The result of a stage.

@@ -49,7 +49,7 @@ impl From<ScalingForecast> for ForecastSettings {
 pub struct ForecastResult {
     /// On, or why it is off: Learning, Inaccurate or NoValue.
     pub state: String,
-    /// The expected load with the margin for errors, while it is on.
+    /// The expected load with the margin for errors, while it is on. For the type LeaseDemand, it is a number of replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<f64>,
     /// The result in words.

@@ -3,7 +3,7 @@
 //! step limits, has made of that number.
 
 use crawl_api::autoscale::auto_scaler::{
-    AutoScaler, AutoScalerStatus, LastDecision, MetricResult, StageResult,
+    AutoScaler, AutoScalerStatus, LastDecision, MetricResult, PoolNeed, StageResult,
 };
 use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions::{find, is_true};
@@ -57,7 +57,7 @@ fn describe_decision(decision: &LastDecision, conditions: &[Condition]) -> Vec<S
         }
     }
     // A true condition may have a remark. A false one is shown under ATTENTION.
-    for type_ in [c::METRICS_AVAILABLE, c::METRICS_CHECKED, c::LEASES_SERVED] {
+    for type_ in [c::METRICS_AVAILABLE, c::METRICS_CHECKED] {
         if let Some(condition) = find(conditions, type_)
             && condition.status == "True"
             && !condition.message.is_empty()
@@ -133,6 +133,7 @@ fn describe_metric(metric: &MetricResult) -> String {
     let MetricResult {
         name,
         value,
+        need,
         recommended_replicas,
         failure,
         forecast: _,
@@ -144,9 +145,12 @@ fn describe_metric(metric: &MetricResult) -> String {
     };
     let value = (value * 100.0).round() / 100.0;
     let recommended = count(recommended, "replica");
-    match failure {
-        None => format!("The metric {name} is {value}. That needs {recommended}."),
-        Some(problem) => {
+    match (need, failure) {
+        (Some(PoolNeed { message, .. }), _) => {
+            format!("The metric {name} needs {recommended}, because {message}.")
+        },
+        (None, None) => format!("The metric {name} is {value}. That needs {recommended}."),
+        (None, Some(problem)) => {
             format!(
                 "The metric {name} is {value}. That needs {recommended} or more, because {problem}."
             )
@@ -281,6 +285,17 @@ mod tests {
         });
         let text = render_status(&json!({}), &status);
         let expected = "That needs 3 replicas.\nIts forecast is 900 in 150 s.\n9 instead of 3: more is expected.\n";
+        assert!(text.ends_with(expected), "{text}");
+    }
+
+    #[test]
+    fn the_demand_of_a_pool_is_told_by_its_need() {
+        let need = json!({"reason": "BusiestSite", "message": "2 leases are for one site"});
+        let metric = json!({"name": "leases", "value": 2, "recommendedReplicas": 2, "need": need});
+        let decision = json!({"time": "2026-12-24T10:00:00Z", "metrics": [metric]});
+        let status = json!({"observedGeneration": 3, "lastDecision": decision});
+        let text = render_status(&json!({}), &status);
+        let expected = "The metric leases needs 2 replicas, because 2 leases are for one site.\n";
         assert!(text.ends_with(expected), "{text}");
     }
 
