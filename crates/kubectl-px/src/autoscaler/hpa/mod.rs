@@ -112,7 +112,8 @@ pub(super) fn convert(
     );
     if hpa.spec.min_replicas == Some(0) {
         notes.push(
-            "minReplicas is 1 instead of 0: metrics of Prometheus cannot scale a workload to 0"
+            "minReplicas is 1 instead of 0: to scale a workload to 0, give it a MetricProfile of the kind Backlog, see \
+             docs/scale/autoscaler.md#scale-workers-from-a-queue"
                 .to_owned(),
         );
     }
