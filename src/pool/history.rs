@@ -43,9 +43,8 @@ pub(super) fn cause_of(reason: DeletionReason, member: &Member) -> Option<EndCau
 /// none, because its mark says enough, so a pool that shrinks has no further writes.
 pub(super) fn cause_to_write(reason: DeletionReason, member: &Member) -> Option<EndCause> {
     let is_surplus = matches!(reason, DeletionReason::Idle | DeletionReason::Overdue);
-    let known = member
-        .end_cause
-        .or(is_surplus.then_some(EndCause::ScaledDown));
+    let implied = is_surplus.then_some(EndCause::ScaledDown);
+    let known = member.end_cause.or(implied);
     cause_of(reason, member).filter(|cause| Some(*cause) != known)
 }
 

@@ -226,7 +226,7 @@ mod tests {
             history.add(all[..known].iter().rev(), KEPT_BY_POOL);
             let dropped = known.saturating_sub(KEPT_BY_POOL);
             assert_eq!(history.machines, all[dropped..known]);
-            assert_eq!(history.dropped as usize, dropped);
+            assert_eq!(usize::try_from(history.dropped), Ok(dropped));
             assert!(all[..known].iter().all(|it| history.has_recorded(it)));
             assert!(!all[known..].iter().any(|it| history.has_recorded(it)));
         }

@@ -14,15 +14,13 @@ use std::process::ExitCode;
 use crawl_api::lease::PoolRef;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
+use kube::ResourceExt;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
-use runtime_kit::decode::RawObject;
 use runtime_kit::{Clock, SystemClock};
 
 pub(crate) use self::records::{Dropped, Records};
 use crate::error::Error;
-use crate::existing::{NamespacedKind, enumerate};
-use crate::listing::Listing;
+use crate::existing::enumerate;
 use crate::pool_flags::PoolFlags;
 use crate::selection::members_of;
 use crate::session::{KubeFlags, Session};
@@ -106,26 +104,16 @@ impl HistoryArgs {
     ) -> Result<(Vec<ProxyPool>, Vec<Proxy>), Error> {
         // The pools come last. A member that goes in between is in its pool's history by then.
         let Some(pool) = pool else {
-            let proxies = self.list(session).await?;
-            return Ok((self.list(session).await?, proxies));
+            let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
+            let all = ListParams::default();
+            let proxies = session.list_in(namespace, &all).await?;
+            return Ok((session.list_in(namespace, &all).await?, proxies));
         };
         let members = session.list::<Proxy>(&members_of(&pool.name)).await?;
         let pool = session.get::<ProxyPool>(&pool.name).await?;
         let mut members = members.skip_unreadable();
         members.retain(|proxy| is_member(proxy, &pool));
         Ok((vec![pool], members))
-    }
-
-    async fn list<K: NamespacedKind>(&self, session: &Session) -> Result<Vec<K>, Error> {
-        let api: Api<RawObject<K>> = if self.all_namespaces {
-            Api::all(session.client.clone())
-        } else {
-            session.api()
-        };
-        let all = ListParams::default();
-        let plural = K::plural(&());
-        let list = session.request_for(&plural, "list", async || api.list(&all).await);
-        Ok(Listing::of(list.await?).skip_unreadable())
     }
 
     fn print(&self, records: &Records<'_>) -> Result<(), Error> {
