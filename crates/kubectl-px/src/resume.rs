@@ -1,6 +1,7 @@
 //! `kubectl px resume`: lets the operator continue after it has stopped creating or replacing
 //! instances, for example because many have disappeared. The command sets an annotation with the
-//! present time, and says what that will do.
+//! present time, and says what that will do. It sets it even if nothing is paused, because a pool
+//! then also forgets which placements have refused it, which its status does not show.
 
 use std::process::ExitCode;
 
@@ -15,7 +16,7 @@ use crate::error::Error;
 use crate::existing::NamespacedKind;
 use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session, patch_params};
-use crate::terminal::{exit_code, print, print_warning};
+use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("pool", |pool| pool.help("Pool to resume, as NAME or NAMESPACE/NAME")))]
@@ -52,16 +53,20 @@ impl Resume {
             let session = self.kube.session_for_pool(Some(pool)).await?;
             let effect = read_effect_on_pool(&session, &pool.name).await;
             annotate::<ProxyPool>(&session, &pool.name).await?;
-            warn_of(effect, &format!("pool {}", pool.name));
+            report::<ProxyPool>(effect, "pool", &pool.name)?;
         }
         for name in &self.proxy {
             let session = self.kube.session().await?;
             let proxy = session.get::<Proxy>(name).await.ok();
             annotate::<Proxy>(&session, name).await?;
-            warn_of(
-                proxy.as_ref().map(effect_on_proxy),
-                &format!("proxy {name}"),
-            );
+            let effect = proxy.map(|proxy| {
+                if proxy.spec.paused {
+                    Effect::StaysPaused
+                } else {
+                    effect_on_proxy(&proxy)
+                }
+            });
+            report::<Proxy>(effect, "proxy", name)?;
         }
         Ok(())
     }
@@ -71,6 +76,9 @@ impl Resume {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Effect {
     Nothing,
+    /// The Proxy has `spec.paused`, which this command leaves to whoever has set it.
+    StaysPaused,
+    Unknown,
     Continues,
     ReplacesMachines,
 }
@@ -90,8 +98,12 @@ fn effect_on_pool(pool: &ProxyPool) -> Effect {
         .as_ref()
         .is_some_and(|it| it.failed_boots.is_some());
     let bans = pool.condition(c::BAN_REPLACEMENT);
+    let withheld = pool.condition(c::WITHHELD);
     if has_failed_boots || bans.is_some_and(|it| it.status == "False") {
         Effect::Continues
+    } else if withheld.is_some_and(|it| it.reason == c::REASON_PRICE_LIMIT) {
+        // The pool may be avoiding a cheaper placement, which it now tries again.
+        Effect::Unknown
     } else {
         Effect::Nothing
     }
@@ -113,16 +125,29 @@ fn effect_on_proxy(proxy: &Proxy) -> Effect {
     }
 }
 
-fn warn_of(effect: Option<Effect>, object: &str) {
+/// Prints what has happened to an object. `noun` is the word for its kind in a sentence.
+fn report<K: NamespacedKind>(effect: Option<Effect>, noun: &str, name: &str) -> Result<(), Error> {
+    let result = match effect {
+        None | Some(Effect::Unknown) => "asked to resume",
+        Some(Effect::Nothing) => "not paused",
+        Some(Effect::StaysPaused) => "still paused",
+        Some(Effect::Continues | Effect::ReplacesMachines) => "resumed",
+    };
+    let kind = K::kind(&()).to_lowercase();
+    print(&format!("{kind}.{}/{name} {result}\n", names::GROUP))?;
     match effect {
-        Some(Effect::Nothing) => print_warning(&format!(
-            "there was nothing to resume in {object}. If it waits for something else, kubectl px doctor says for what"
+        Some(Effect::Nothing) => print_to_stderr(&format!(
+            "If {noun} {name} waits for something, kubectl px doctor says for what."
+        )),
+        Some(Effect::StaysPaused) => print_to_stderr(&format!(
+            "To let the operator act on {noun} {name} again, unset its spec.paused."
         )),
         Some(Effect::ReplacesMachines) => print_warning(&format!(
-            "the machines of {object} that still fail their next probes are replaced, and lose their addresses"
+            "the machines of {noun} {name} that still fail their next probes are replaced, and lose their addresses"
         )),
-        Some(Effect::Continues) | None => {},
+        Some(Effect::Unknown | Effect::Continues) | None => {},
     }
+    Ok(())
 }
 
 async fn annotate<K: NamespacedKind>(session: &Session, name: &str) -> Result<(), Error> {
@@ -134,7 +159,5 @@ async fn annotate<K: NamespacedKind>(session: &Session, name: &str) -> Result<()
     let request = session.request("patch", async || {
         api.patch_metadata(name, &params, &patch).await
     });
-    session.for_object::<K, _>(name, request).await?;
-    let kind = K::kind(&()).to_lowercase();
-    print(&format!("{kind}.{}/{name} resumed\n", names::GROUP))
+    session.for_object::<K, _>(name, request).await.map(drop)
 }

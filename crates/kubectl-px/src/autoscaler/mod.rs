@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crawl_api::autoscale::AUTOSCALE_GROUP;
-use crawl_api::autoscale::auto_scaler::{AutoScaler, Boost};
+use crawl_api::autoscale::auto_scaler::{AutoScaler, AutoScalerSpec, Boost};
 use crawl_api::conditions::api_time;
 use kube::api::Patch;
 use kube::{Api, ResourceExt};
@@ -116,13 +116,15 @@ impl AutoscalerCommand {
         exit_code(match self {
             Self::Why(selected) => selected.explain().await,
             Self::Pause(selected) => {
+                let unchanged = |spec: &AutoScalerSpec| spec.paused.then_some("already paused");
                 selected
-                    .change(&json!({"paused": true}), describe_pause)
+                    .change(&json!({"paused": true}), unchanged, describe_pause)
                     .await
             },
             Self::Resume(selected) => {
+                let unchanged = |spec: &AutoScalerSpec| (!spec.paused).then_some("not paused");
                 selected
-                    .change(&json!({"paused": false}), describe_resume)
+                    .change(&json!({"paused": false}), unchanged, describe_resume)
                     .await
             },
             Self::Boost(flags) => flags.boost().await,
@@ -140,13 +142,18 @@ impl Selected {
     }
 
     /// Merges `spec` into the spec of the AutoScaler, and prints the text that `describe` makes
-    /// from the changed object.
+    /// from the changed object. If `unchanged` returns words for the present spec, it only prints those.
     async fn change(
         &self,
         spec: &Value,
+        unchanged: impl Fn(&AutoScalerSpec) -> Option<&'static str>,
         describe: impl Fn(&AutoScaler) -> String,
     ) -> Result<(), Error> {
         let session = self.kube.session().await?;
+        let before: AutoScaler = session.get(&self.name).await?;
+        if let Some(words) = unchanged(&before.spec) {
+            return print(&format!("{} {words}\n", qualified_name(&before)));
+        }
         let api: Api<AutoScaler> = session.api();
         let params = patch_params();
         let patch = Patch::Merge(json!({"spec": spec}));
@@ -160,8 +167,9 @@ impl Selected {
 
 impl BoostFlags {
     async fn boost(&self) -> Result<(), Error> {
+        let now = SystemClock::new().now();
         let boost = self.min.zip(self.duration).map(|(min_replicas, seconds)| {
-            let until = SystemClock::new().now() + Duration::from_secs(seconds.into());
+            let until = now + Duration::from_secs(seconds.into());
             Boost {
                 min_replicas,
                 until: api_time(until),
@@ -169,7 +177,11 @@ impl BoostFlags {
         });
         // With --end there is no boost, and the null in the merge patch removes the field.
         let spec = json!({ "boost": boost });
-        self.selected.change(&spec, describe_boost).await
+        let unchanged = |spec: &AutoScalerSpec| {
+            let is_boosted = spec.boost.as_ref().is_some_and(|it| it.until.0 > now);
+            (self.end && !is_boosted).then_some("not boosted")
+        };
+        self.selected.change(&spec, unchanged, describe_boost).await
     }
 }
 

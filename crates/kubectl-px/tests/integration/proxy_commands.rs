@@ -419,12 +419,14 @@ async fn resuming_annotates_pools_and_proxies(
             String::new()
         )
     );
-    let (code, _, stderr) = px(cluster, &["resume", "--proxy", "eu-1"]);
-    assert_eq!(code, Some(0));
-    assert!(
-        stderr.contains("nothing to resume in proxy eu-1"),
-        "{stderr}"
-    );
+    for (paused, result) in [(true, "still paused"), (false, "not paused")] {
+        let patch = Patch::Merge(json!({"spec": {"paused": paused}}));
+        let params = PatchParams::default();
+        api.patch("eu-1", &params, &patch).await.expect("patched");
+        let (code, stdout, _) = px(cluster, &["resume", "--proxy", "eu-1"]);
+        let expected = format!("proxy.crawl.example.com/eu-1 {result}\n");
+        assert_eq!((code, stdout), (Some(0), expected));
+    }
     let has_resume_time = |annotations: &std::collections::BTreeMap<String, String>| {
         annotations[names::ANNOTATION_RESUME]
             .parse::<Timestamp>()
@@ -614,12 +616,17 @@ fn autoscalers_are_imported_changed_and_explained(cluster: &Cluster) {
     );
     let (_, stderr) = fails(cluster, &[&boost[..], &["10"]].concat());
     assert!(stderr.contains("may not be above maxReplicas"), "{stderr}");
-    for (command, field, value) in [
-        (&["boost", "shop", "--end"][..], "boost", json!(null)),
-        (&["pause", "shop"], "paused", json!(true)),
-        (&["resume", "shop"], "paused", json!(false)),
+    let end = ["boost", "shop", "--end"];
+    for (command, field, value, again) in [
+        (&end[..], "boost", json!(null), "not boosted"),
+        (&["pause", "shop"], "paused", json!(true), "already paused"),
+        (&["resume", "shop"], "paused", json!(false), "not paused"),
     ] {
         succeeds(cluster, &[&["autoscaler"], command].concat());
+        assert_eq!(
+            succeeds(cluster, &[&["autoscaler"], command].concat()),
+            format!("autoscaler.autoscale.example.com/shop {again}\n")
+        );
         let output = cluster.kubectl(&["get", "autoscaler", "shop", "-o", "json"]);
         let scaler = output.expect("kubectl runs").stdout;
         let scaler: Value = serde_json::from_slice(&scaler).expect("JSON");
