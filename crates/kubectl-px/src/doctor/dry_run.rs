@@ -1,12 +1,12 @@
 //! Tries a lease as a dry run, for the doctor and the dashboard. That is the only way to be sure
 //! that a pool can grant leases: the condition Ready is the operator's view, and lease-apiserver
 //! may still refuse every proxy. A dry run takes no slot and no quota, and does not count as
-//! demand.
+//! demand. Owners and those on call may not create leases, so they ask with a `LeaseReview`.
 
 use crawl_api::endpoint::Scheme;
 use crawl_api::lease::denial::{LeaseDenial, Reason};
 use crawl_api::lease::{LEASE_GROUP, PoolRef, ProxyLease, ProxyLeaseSpec};
-use crawl_api::lease_review::LeaseReviewSpec;
+use crawl_api::lease_review::{LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::names::LABEL_POOL;
 use futures::{StreamExt, stream};
 use k8s_openapi::api::authorization::v1::{
@@ -44,7 +44,7 @@ pub(crate) enum DryRunOutcome {
         /// The command that lets lease-apiserver read the passwords, if its binding is known to be missing.
         bind_command: Option<String>,
     },
-    /// The user may not create leases in this namespace.
+    /// The user may create neither leases nor their reviews in this namespace.
     Forbidden {
         namespace: String,
     },
@@ -98,9 +98,7 @@ pub(super) async fn try_lease(session: &Session, group: &Scope) -> DryRunOutcome
     let message = status.message.clone();
     match LeaseDenial::from_status(status) {
         // The server checks the quota before it looks at any proxy.
-        Some(denial) if denial.has(Reason::QuotaExceeded) => {
-            DryRunOutcome::Inconclusive(format!("the quota allows no further lease: {message}"))
-        },
+        Some(denial) if denial.has(Reason::QuotaExceeded) => exceeded_quota(&message),
         Some(denial) => {
             let bind_command = if denial.has(Reason::CredentialsUnavailable) {
                 let owner = session.in_namespace(&group.namespace);
@@ -115,8 +113,12 @@ pub(super) async fn try_lease(session: &Session, group: &Scope) -> DryRunOutcome
             }
         },
         None if error.is_forbidden() && !may_create_leases(session).await => {
-            DryRunOutcome::Forbidden {
-                namespace: session.namespace.clone(),
+            match Box::pin(session.review(wanted)).await {
+                Ok(review) => outcome_of_review(&review),
+                Err(error) if error.is_forbidden() => DryRunOutcome::Forbidden {
+                    namespace: session.namespace.clone(),
+                },
+                Err(error) => DryRunOutcome::Failed(error.to_string()),
             }
         },
         // A `LeaseReview` has the same checks except for admission, so if it succeeds, admission
@@ -128,6 +130,33 @@ pub(super) async fn try_lease(session: &Session, group: &Scope) -> DryRunOutcome
         },
         None => DryRunOutcome::Failed(message),
     }
+}
+
+/// What a dry run would have shown, except that no admission policy has seen the lease.
+fn outcome_of_review(review: &LeaseReviewStatus) -> DryRunOutcome {
+    if review.free > 0 {
+        return DryRunOutcome::Granted;
+    }
+    let reasons = review.reasons.iter();
+    let denial = LeaseDenial::new(reasons.filter_map(|it| Reason::named(&it.reason)), None);
+    let messages: Vec<_> = review.reasons.iter().map(|it| &*it.message).collect();
+    let message = if messages.is_empty() {
+        "it has no proxies".to_owned()
+    } else {
+        messages.join(", ")
+    };
+    if denial.has(Reason::QuotaExceeded) {
+        return exceeded_quota(&message);
+    }
+    DryRunOutcome::Denied {
+        denial,
+        message,
+        bind_command: None,
+    }
+}
+
+fn exceeded_quota(message: &str) -> DryRunOutcome {
+    DryRunOutcome::Inconclusive(format!("the quota allows no further lease: {message}"))
 }
 
 /// Describes a lease that accepts every proxy of the group.
@@ -173,4 +202,29 @@ async fn may_create_leases(session: &Session) -> bool {
     let create = async || api.create(&params, &review).await;
     let answer = Box::pin(session.request_for("selfsubjectaccessreviews", "create", create)).await;
     answer.is_ok_and(|review| review.status.is_some_and(|status| status.allowed))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn outcome(free: i32, reason: Reason) -> DryRunOutcome {
+        let reasons = json!([{"reason": reason.name(), "proxies": 1, "message": "why"}]);
+        let review = json!({"free": free, "reasons": reasons, "proxies": []});
+        outcome_of_review(&serde_json::from_value(review).unwrap())
+    }
+
+    #[test]
+    fn a_review_stands_in_for_a_dry_run() {
+        assert_eq!(outcome(1, Reason::Unhealthy), DryRunOutcome::Granted);
+        let denied = DryRunOutcome::Denied {
+            denial: LeaseDenial::new([Reason::Unhealthy], None),
+            message: "why".to_owned(),
+            bind_command: None,
+        };
+        assert_eq!(outcome(0, Reason::Unhealthy), denied);
+        assert_eq!(outcome(0, Reason::QuotaExceeded), exceeded_quota("why"));
+    }
 }
