@@ -111,7 +111,7 @@ impl State {
         let Some(selector) = &request.selector else {
             return false;
         };
-        let selected = selector.within(pool);
+        let selected = Candidates::selected(pool, selector);
         self.proxies.add_group(&selected);
         let is_own_ban = |it: &Cooldown| {
             it.target == site.domain

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::endpoint::Scheme;
-use crawl_api::names;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::Selector;
 use serde::{Deserialize, Serialize};
 
-use super::member_selector::MemberSelector;
+use super::member_selector::{MemberSelector, exclude_unknown_exits};
 use super::pool_info::PoolKey;
 
 /// What a lease asks for.
@@ -203,9 +202,17 @@ impl Candidates {
         })
     }
 
+    /// The members of a pool that match a selector.
+    pub(crate) fn selected(pool: &PoolKey, selector: &MemberSelector) -> Self {
+        Self::Selected {
+            pool: pool.clone(),
+            selector: Arc::clone(&selector.json),
+        }
+    }
+
     pub(super) fn narrowed(&self, selector: Option<&MemberSelector>) -> Self {
         match (self, selector) {
-            (Self::Pool(pool), Some(selector)) => selector.within(pool),
+            (Self::Pool(pool), Some(selector)) => Self::selected(pool, selector),
             _ => self.clone(),
         }
     }
@@ -221,26 +228,6 @@ impl Candidates {
             },
         }
     }
-}
-
-/// Changes `NotIn` so that it does not match proxies whose exit country or ASN is unknown. In Kubernetes a missing
-/// label matches `NotIn`, but such a proxy may be in the excluded country.
-pub(super) fn exclude_unknown_exits(selector: &mut LabelSelector) {
-    let Some(expressions) = &mut selector.match_expressions else {
-        return;
-    };
-    let exists: Vec<_> = expressions
-        .iter()
-        .filter(|expression| {
-            expression.operator == "NotIn" && expression.key.starts_with(names::LABELS_EXIT)
-        })
-        .map(|expression| LabelSelectorRequirement {
-            key: expression.key.clone(),
-            operator: "Exists".into(),
-            values: None,
-        })
-        .collect();
-    expressions.extend(exists);
 }
 
 impl std::fmt::Display for Candidates {
@@ -263,6 +250,8 @@ impl std::fmt::Display for Candidates {
 mod tests {
     use std::collections::BTreeMap;
 
+    use crawl_api::names;
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
     use kube::core::SelectorExt;
 
     use super::*;

@@ -7,17 +7,14 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use crawl_api::names::LABELS_EXIT;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kube::core::{Selector, SelectorExt};
-
-use super::constraints::{Candidates, exclude_unknown_exits};
-use super::pool_info::PoolKey;
 
 /// A selector in two parts, because a member gets its labels from two places.
 #[derive(Debug)]
 pub struct MemberSelector {
     /// The whole selector as JSON, which identifies it.
-    json: Arc<str>,
+    pub(super) json: Arc<str>,
     /// What it asks of the labels that a member has from the start.
     own: Selector,
     /// What it asks of the labels of the exit, which only a probe finds out.
@@ -66,14 +63,26 @@ impl MemberSelector {
     pub(crate) fn asks_about_exit(&self) -> bool {
         !self.exit.selects_all()
     }
+}
 
-    /// The members of a pool that match.
-    pub(crate) fn within(&self, pool: &PoolKey) -> Candidates {
-        Candidates::Selected {
-            pool: pool.clone(),
-            selector: Arc::clone(&self.json),
-        }
-    }
+/// Changes `NotIn` so that it does not match proxies whose exit country or ASN is unknown. In Kubernetes a missing
+/// label matches `NotIn`, but such a proxy may be in the excluded country.
+pub(super) fn exclude_unknown_exits(selector: &mut LabelSelector) {
+    let Some(expressions) = &mut selector.match_expressions else {
+        return;
+    };
+    let exists: Vec<_> = expressions
+        .iter()
+        .filter(|expression| {
+            expression.operator == "NotIn" && expression.key.starts_with(LABELS_EXIT)
+        })
+        .map(|expression| LabelSelectorRequirement {
+            key: expression.key.clone(),
+            operator: "Exists".into(),
+            values: None,
+        })
+        .collect();
+    expressions.extend(exists);
 }
 
 impl PartialEq for MemberSelector {
