@@ -92,15 +92,15 @@ def test_the_forwarder_takes_labels_from_its_flag_and_from_user_names(shop: Site
 
 @pytest.mark.group("node")
 @pytest.mark.needs("npm")
-def test_the_option_selector_replaces_that_of_the_url_in_node(shop: Site) -> None:
+def test_the_option_selector_replaces_the_pool_in_node(shop: Site) -> None:
     text = """
         await leaseFetch({ selector: { country: "us" } })(`${site}/us/page`);
         await leaseFetch({ selector: { country: "eu" }, session: "a" })(`${site}/eu/page`);
         for (const selector of ["country=us", new Map([["a", "b"]]), { a: 1 }, { a: "b,pool=six" }, null]) {
             assert.throws(() => leaseFetch({ selector }), /selector must map labels/);
         }"""
-    with connect("") as url:
-        run(url.replace("//", "//selector=country=asia:x@"), FETCH + text, site=shop.http)
+    with connect("six") as url:
+        run(url.replace("//", "//pool=one:x@"), FETCH + text, site=shop.http)
     assert_countries(shop, 2)
 
 

@@ -141,6 +141,10 @@ export class Forwarder {
     // The options replace the same settings in the URL's user name.
     let parts = partsOf(name);
     const labels = Object.entries(selector).map(([key, value]) => `selector=${key}=${value}`);
+    // A pool and a selector stand for each other, unless the URL has both, or a pool of another namespace.
+    const has = (pattern: RegExp) => parts.some((part) => pattern.test(part));
+    const areApart = has(/^pool=.*\//) || (has(/^pool=/) && has(/^selector=/));
+    if (!areApart && (pool || labels.length)) parts = parts.filter((part) => !/^(pool|selector)=/.test(part));
     if (labels.length) parts = [...parts.filter((part) => !part.startsWith("selector=")), ...labels];
     for (const [key, value] of Object.entries({ pool, session, site })) {
       if (value) parts = [...parts.filter((part) => !part.startsWith(`${key}=`)), `${key}=${value}`];

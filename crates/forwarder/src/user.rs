@@ -234,8 +234,13 @@ impl Access<'_> {
 
     fn with_defaults(self, given: Selection) -> Selection {
         let lease = &self.config.lease;
+        // Labels alone select in the whole namespace. But only a pool leads into another one, and
+        // they take the place of the default labels if there are any.
+        let default_pool = lease.pool_ref.as_ref().filter(|pool| {
+            given.labels.is_empty() || pool.namespace.is_some() || lease.selector.is_some()
+        });
         Selection {
-            pool: given.pool.or_else(|| lease.pool_ref.clone()),
+            pool: given.pool.or_else(|| default_pool.cloned()),
             labels: given.labels,
             session: given.session.or_else(|| lease.session.clone()),
             site: given.site.or_else(|| lease.target.clone()),

@@ -156,9 +156,13 @@ class LeaseMiddleware:
         return cls(crawler)
 
     def _source_for(self, request: Request) -> Source:
-        """Returns the pool and the selector for this request. Each key of its `meta` replaces only its own setting."""
+        """Returns the pool and the selector for this request. Its `meta` wins over the settings."""
         pool, labels = split_source(self._source)
-        selector = request.meta.get("lease_selector")
+        own_pool, selector = request.meta.get("lease_pool"), request.meta.get("lease_selector")
+        # A pool and a selector stand for each other, unless the settings have both, or a pool of another namespace.
+        are_apart = pool and (labels or "/" in pool)
+        if not are_apart and (own_pool or selector is not None):
+            pool, labels = None, None
         if selector is None:
             selector = dict(labels or ())
         return source_of(request.meta.get("lease_pool", pool), selector, ("lease_pool", "lease_selector"))

@@ -42,20 +42,23 @@ def test_a_wrong_selector_is_refused_at_once(create: Any, pool: Any, selector: A
         ({"CRAWL_LEASES_SELECTOR": EU}, {}, None, EU),
         ({"CRAWL_LEASES_SELECTOR": '{"geo": "eu"}'}, {}, None, EU),
         ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_selector": US}, None, US),
-        ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_pool": "six"}, "six", EU),
+        ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_pool": "six"}, "six", None),
+        ({"CRAWL_LEASES_POOL": "one", "CRAWL_LEASES_SELECTOR": EU}, {"lease_pool": "six"}, "six", EU),
+        ({"CRAWL_LEASES_POOL": "six", "CRAWL_LEASES_SELECTOR": EU}, {"lease_selector": US}, "six", US),
         ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_pool": "six", "lease_selector": {}}, "six", None),
         ({"CRAWL_LEASES_POOL": "six", "CRAWL_LEASES_SELECTOR": EU}, {}, "six", EU),
         ({"CRAWL_LEASES_POOL": "six"}, {"lease_pool": None, "lease_selector": US}, None, US),
         ({}, {"lease_pool": "six", "lease_selector": US}, "six", US),
         ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_pool": None, "lease_selector": None}, None, EU),
-        ({"CRAWL_LEASES_POOL": "six"}, {"lease_selector": US}, "six", US),
+        ({"CRAWL_LEASES_POOL": "six"}, {"lease_selector": US}, None, US),
+        ({"CRAWL_LEASES_POOL": "fleet/dc"}, {"lease_selector": US}, "fleet/dc", US),
         ({"CRAWL_LEASES_POOL": "six"}, {"lease_pool": None}, None, None),
     ],
 )
-def test_each_key_of_the_meta_replaces_its_own_setting(settings: Any, meta: Any, pool: Any, labels: Any) -> None:
+def test_the_meta_of_a_request_wins_over_the_settings(settings: Any, meta: Any, pool: Any, labels: Any) -> None:
     source = middleware(**settings)._source_for(Request(URL, meta=meta))
     spec = wanted_for(source, "example.com", session=None, ttl=300).spec()
-    assert spec.get("poolRef") == (pool and {"name": pool})
+    assert spec.get("poolRef") == (pool and dict(zip(("name", "namespace"), reversed(pool.split("/")), strict=False)))
     assert spec.get("selector") == (labels and {"matchLabels": labels})
 
 

@@ -52,7 +52,7 @@ impl Demand {
             let cause = "with sessionPolicy Required or sessionWaits a lease accepts only the exit of its session, so more proxies would not help";
             (leases, c::REASON_NEED_OWN_EXIT, cause.to_owned())
         } else if let Some(leases) = status.fit_no_proxy {
-            let cause = "the site is blocked, the budget is spent, or the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
+            let cause = "the site is blocked, the budget is spent, or the selector, the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
             (leases, c::REASON_FIT_NO_PROXY, cause.to_owned())
         } else {
             return None;

@@ -38,11 +38,13 @@ impl State {
         let selection = route.key.selection.clone();
         let mut spec = self.settings.lease.clone();
         spec.wait_seconds = 0;
-        if selection.pool.is_some() {
+        if !self.settings.keeps_selector(&selection) {
+            spec.selector = None;
+        }
+        if selection.pool.is_some() || !selection.labels.is_empty() {
             spec.pool_ref = selection.pool;
         }
         if !selection.labels.is_empty() {
-            spec.selector = None;
             spec.selector.get_or_insert_default().match_labels = Some(selection.labels);
         }
         // A session's main lease does not take its first host as the target, because a browser begins with its own services.

@@ -57,12 +57,17 @@ impl Settings {
         route.has_session() && self.lease.session_policy == Some(SessionPolicy::Required)
     }
 
+    /// Whether the forwarder's selector applies to a user name. A pool replaces one that stands instead of a pool.
+    pub(super) fn keeps_selector(&self, selection: &Selection) -> bool {
+        selection.labels.is_empty() && (selection.pool.is_none() || self.lease.pool_ref.is_some())
+    }
+
     /// Whether the lease in `spec` can get none of a route's proxies, because the two select different values of a label.
     pub(super) fn has_other_labels(&self, spec: &ProxyLeaseSpec, key: &RouteKey) -> bool {
         fn labels_of(spec: &ProxyLeaseSpec) -> Option<&BTreeMap<String, String>> {
             spec.selector.as_ref()?.match_labels.as_ref()
         }
-        let defaults = labels_of(&self.lease).filter(|_| key.selection.labels.is_empty());
+        let defaults = labels_of(&self.lease).filter(|_| self.keeps_selector(&key.selection));
         let own = defaults.unwrap_or(&key.selection.labels);
         let mut wanted = labels_of(spec).into_iter().flatten();
         wanted.any(|(label, value)| own.get(label).is_some_and(|own| own != value))

@@ -51,37 +51,39 @@ async fn tunnels_of_both_protocols_go_through_proxies_of_each_scheme_and_can_be_
 }
 
 #[tokio::test]
-async fn a_user_name_replaces_only_the_pool_or_the_selector_that_it_names() {
-    // The expected poolRef and selector of a lease.
-    let by_pool = json!([{"name": "eu"}, null]);
-    let by_selector = json!([null, {"matchLabels": {"geo": "eu"}}]);
-    let by_both = json!([by_pool[0], by_selector[1]]);
-    for (flags, variables, default) in [
-        (&[][..], [("PX_POOL", "eu"), ("PX_SELECTOR", "")], &by_pool),
+async fn a_user_name_replaces_the_pool_or_the_selector_of_the_forwarder() {
+    let (eu, us) = (json!({"name": "eu"}), json!({"name": "us"}));
+    let shared = json!({"namespace": "fleet", "name": "dc"});
+    let in_eu = json!({"matchLabels": {"geo": "eu"}});
+    let in_us = json!({"matchLabels": {"geo": "us", "tier": "gold"}});
+    // The defaults, and the poolRef and selector of a lease for each of the user names below.
+    for (pool, selector, expected) in [
+        ("eu", "", json!([[eu, null], [us, null], [null, in_us]])),
         (
-            &[],
-            [("PX_POOL", ""), ("PX_SELECTOR", "geo=eu")],
-            &by_selector,
+            "",
+            "geo=eu",
+            json!([[null, in_eu], [us, null], [null, in_us]]),
         ),
         (
-            &["-l", "geo=eu"],
-            [("PX_POOL", "eu"), ("PX_SELECTOR", "")],
-            &by_both,
+            "eu",
+            "geo=eu",
+            json!([[eu, in_eu], [us, in_eu], [eu, in_us]]),
+        ),
+        (
+            "fleet/dc",
+            "",
+            json!([[shared, null], [us, null], [shared, in_us]]),
         ),
     ] {
-        let forwarder = Forwarder::start_with("http", flags, &variables).await;
-        for (user, expected) in [
-            // "a:x", "pool=us,session=a:x" and "selector=geo=us,selector=tier=gold,session=a:x"
-            ("YTp4", default),
-            (
-                "cG9vbD11cyxzZXNzaW9uPWE6eA==",
-                &json!([{"name": "us"}, default[1]]),
-            ),
-            (
-                "c2VsZWN0b3I9Z2VvPXVzLHNlbGVjdG9yPXRpZXI9Z29sZCxzZXNzaW9uPWE6eA==",
-                &json!([default[0], {"matchLabels": {"geo": "us", "tier": "gold"}}]),
-            ),
-        ] {
+        let variables = [("PX_POOL", pool), ("PX_SELECTOR", selector)];
+        let forwarder = Forwarder::start_with("http", &[], &variables).await;
+        // "a:x", "pool=us,session=a:x" and "selector=geo=us,selector=tier=gold,session=a:x"
+        let users = [
+            "YTp4",
+            "cG9vbD11cyxzZXNzaW9uPWE6eA==",
+            "c2VsZWN0b3I9Z2VvPXVzLHNlbGVjdG9yPXRpZXI9Z29sZCxzZXNzaW9uPWE6eA==",
+        ];
+        for (user, expected) in users.into_iter().zip(expected.as_array().unwrap()) {
             let header = format!("Proxy-Authorization: Basic {user}\r\n");
             let request = connect("shop.example.com:443", &header);
             assert_status(&ask_once(forwarder.with_auth, &request).await, "200");
@@ -95,16 +97,11 @@ async fn a_user_name_replaces_only_the_pool_or_the_selector_that_it_names() {
 #[tokio::test]
 async fn a_forwarder_does_not_start_with_an_unusable_selector() {
     let (fake, _) = start_proxy("http").await;
-    for (flag, problem) in [
-        ("--pool=eu", "it excludes --pool"),
-        ("-lgeo=e@u", "is invalid"),
-    ] {
-        let args = ["connect", "--listen=127.0.0.1:0", flag];
-        let mut command = fake.command(env!("CARGO_BIN_EXE_kubectl-px"), &args);
-        let done = finish(command.env("PX_SELECTOR", "geo=eu").spawn().unwrap()).await;
-        assert_ne!(done.code, Some(0), "{}", done.stderr);
-        assert!(done.stderr.contains(problem), "{}", done.stderr);
-    }
+    let args = ["connect", "--listen=127.0.0.1:0", "-lgeo=e@u"];
+    let mut command = fake.command(env!("CARGO_BIN_EXE_kubectl-px"), &args);
+    let done = finish(command.env("PX_SELECTOR", "geo=eu").spawn().unwrap()).await;
+    assert_ne!(done.code, Some(0), "{}", done.stderr);
+    assert!(done.stderr.contains("is invalid"), "{}", done.stderr);
 }
 
 #[tokio::test]

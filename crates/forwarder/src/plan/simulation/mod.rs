@@ -271,13 +271,13 @@ fn a_route_is_not_in_the_way_of_a_lease_that_wants_other_labels() {
     let wanted = spec(serde_json::json!({"geo": "us"}));
     let label = |key: &str, value: &str| [(key.to_owned(), value.to_owned())].into();
     // A row has the pool and the labels in a route's user name, and whether the route's proxies certainly lack geo=us.
-    // Without labels, the route has the forwarder's default, geo=eu.
+    // With neither pool nor labels, the route has the forwarder's default, geo=eu.
     for (pool, labels, expected) in [
         (None, [].into(), true),
         (None, label("geo", "asia"), true),
         (None, label("geo", "us"), false),
         (None, label("tier", "gold"), false),
-        (Some(pool()), [].into(), true),
+        (Some(pool()), [].into(), false),
         (Some(pool()), label("geo", "us"), false),
     ] {
         let selection = crate::user::Selection {
