@@ -22,6 +22,8 @@ pub mod cooldown;
 mod crd_compatibility_tests;
 pub mod crds;
 pub mod endpoint;
+pub mod history;
+pub mod leasable_pool;
 pub mod lease;
 pub mod lease_admission;
 pub mod lease_credentials;

@@ -22,6 +22,8 @@ use crate::lease::renew::Renew;
 use crate::lease::report::Report;
 use crate::lease::rotate::Rotate;
 use crate::pool_create::CreatePool;
+use crate::history::HistoryArgs;
+use crate::pool_list::ListPools;
 use crate::replace::Replace;
 use crate::resume::Resume;
 use crate::session::{GLOBAL_FLAGS, KubeFlags};
@@ -126,13 +128,24 @@ Examples:
   # Show where the money went in the last week
   kubectl px top --since 7d --by site,pool,namespace";
 
+const HISTORY_EXAMPLES: &str = "\
+Examples:
+  # Show why the machines of a pool were replaced
+  kubectl px history eu
+
+  # Find the machine that had an address
+  kubectl px history 203.0.113.7
+
+  # Save the machines of a namespace with their costs
+  kubectl px history -n fleet -o csv > machines.csv";
+
 const WHY_EXAMPLES: &str = "\
 Examples:
   # Find out why the crawl of a site is slow, or gets no proxy
   kubectl px why --pool eu --site shop.example.com
 
-  # Explain the proxies that have a label, in any pool or in none
-  kubectl px why -l geo=eu";
+  # Explain the proxies of a shared pool that have a label, for the crawlers of one team
+  kubectl px why -n shop-team --pool fleet/dc -l geo=de";
 
 const RESUME_EXAMPLES: &str = "\
 Examples:
@@ -147,8 +160,19 @@ Examples:
   # Show the leases of your namespace
   kubectl px lease list
 
-  # Show who crawls a site through the pool eu of the namespace fleet
-  kubectl px lease list -A --pool fleet/eu --site shop.example.com";
+  # Show who uses the pool eu of the namespace fleet, in all namespaces
+  kubectl px lease list -n fleet --pool eu
+
+  # Show whom the drain of a proxy would hit
+  kubectl px lease list -n fleet --proxy eu-1";
+
+const POOL_LIST_EXAMPLES: &str = "\
+Examples:
+  # Show what the crawlers of your namespace may use
+  kubectl px pool list
+
+  # Then lease a proxy that has one of the labels
+  kubectl create lease --pool fleet/dc -l geo=de";
 
 const RELEASE_EXAMPLES: &str = "\
 Examples:
@@ -197,7 +221,7 @@ enum PxCommand {
     /// Use a proxy, and report how it works.
     #[command(subcommand)]
     Lease(LeaseCommand),
-    /// Create a pool from your list of proxies.
+    /// List the pools that you may use, or create one from your list of proxies.
     #[command(subcommand)]
     Pool(PoolCommand),
     /// Find out what is wrong, and what to do.
@@ -245,6 +269,11 @@ enum PxCommand {
     /// day, it shows daily sums with their cost, by default those of today.
     #[command(after_help = TOP_EXAMPLES)]
     Top(Box<Top>),
+    /// Show the machines that run or have ended, why each was replaced, and what it has cost.
+    ///
+    /// A pool keeps its last 100 ended machines, and a Proxy without a pool its last ten.
+    #[command(after_help = HISTORY_EXAMPLES)]
+    History(Box<HistoryArgs>),
     /// Show how the crawl of a site is going, and which proxies can be leased.
     ///
     /// With --site, the first line says what limits the crawl, and what helps.
@@ -286,6 +315,7 @@ enum LeaseCommand {
     Hold(Box<Hold>),
     /// Show leases with their pool, site and exit.
     ///
+    /// The owner of a pool also sees the leases that other namespaces have in it.
     /// These objects are proxyleases. `kubectl get leases` shows Kubernetes' own Leases instead.
     #[command(after_help = LIST_EXAMPLES)]
     List(Box<List>),
@@ -313,6 +343,11 @@ enum LeaseCommand {
 #[derive(Debug, clap::Subcommand)]
 enum PoolCommand {
     Create(Box<CreatePool>),
+    /// Show the pools from which you may lease in your namespace, with their free slots and labels.
+    ///
+    /// It needs no permission to read pools. A lease can select among the proxies of a pool by these labels.
+    #[command(after_help = POOL_LIST_EXAMPLES)]
+    List(Box<ListPools>),
 }
 
 /// Runs `kubectl create lease`.
@@ -341,6 +376,7 @@ pub fn run_px() -> ExitCode {
             PxCommand::Lease(LeaseCommand::Report(report)) => Box::pin(report.run()).await,
             PxCommand::Lease(LeaseCommand::Rotate(rotate)) => Box::pin(rotate.run()).await,
             PxCommand::Pool(PoolCommand::Create(create)) => Box::pin(create.run()).await,
+            PxCommand::Pool(PoolCommand::List(list)) => Box::pin(list.run()).await,
             PxCommand::Doctor(doctor) => Box::pin(doctor.run()).await,
             PxCommand::Dashboard(dashboard) => Box::pin(dashboard.run()).await,
             PxCommand::Cordon(flags) => Box::pin(cordon::run(Operation::Cordon, *flags)).await,
@@ -350,6 +386,7 @@ pub fn run_px() -> ExitCode {
             PxCommand::Cool(cool) => Box::pin(cool.run()).await,
             PxCommand::Forgive(forgive) => Box::pin(forgive.run()).await,
             PxCommand::Top(top) => Box::pin(top.run()).await,
+            PxCommand::History(history) => Box::pin(history.run()).await,
             PxCommand::Why(why) => Box::pin(why.run()).await,
             PxCommand::Resume(resume) => Box::pin(resume.run()).await,
             PxCommand::Autoscaler(command) => Box::pin(command.run()).await,

@@ -10,7 +10,7 @@ mod crawls;
 pub(crate) mod daily;
 mod last_hour;
 pub(crate) mod machines;
-mod output;
+pub(crate) mod output;
 
 use std::process::ExitCode;
 
@@ -110,7 +110,7 @@ impl Top {
         };
         print(&sheet.render(self.output))?;
         // A table for one site has nothing to do with machines and probes, and crawlers may not read pools.
-        let shows_pool_costs = self.output == Format::Table && self.domain.is_none();
+        let shows_pool_costs = self.domain.is_none();
         if shows_pool_costs
             && let Err(error) = Box::pin(self.print_pool_costs(&session, pool.as_ref())).await
             && !error.is_forbidden()
@@ -137,7 +137,8 @@ impl Top {
             }
             print_to_stderr("No matching crawl was found. -A shows those of all namespaces.");
         }
-        print(&crawls::render(&crawls, self.output, self.all_namespaces))
+        let namespace = (!self.all_namespaces).then_some(session.namespace.as_str());
+        print(&crawls::render(&crawls, self.output, namespace))
     }
 
     /// Prints what the machines and the probes of pools cost, because the rows have only the
