@@ -29,7 +29,7 @@ from urllib.parse import urlsplit
 
 import pytest
 import requests
-from crawling.system import TIMEOUT, administer, killed, namespace, objects, wait_for, write_kubeconfig
+from crawling.system import TIMEOUT, administer, killed, namespace, objects, reserve_port, wait_for, write_kubeconfig
 from playwright.sync_api import Locator, Page, expect, sync_playwright
 
 ADMIN = os.environ.get("TEST_ADMIN_KUBECONFIG")
@@ -778,6 +778,12 @@ def test_the_on_call_finds_what_the_page_shows(page: Page, login: Login, cleanup
         ]:
             expect(filter_by(page, text)).to_have_text([cooled])
         expect(filter_by(page, f'"{namespace()}/e"')).to_have_count(0)
+        spec = {"mode": "External", "endpoint": {"host": "127.0.0.1", "port": reserve_port()}}
+        create({"apiVersion": "crawl.example.com/v1alpha1", "kind": "Proxy", "metadata": {"name": "own"}, "spec": spec})
+        try:
+            expect(filter_by(page, '"External"')).to_have_text([re.compile("^own")])
+        finally:
+            kubectl("delete", "proxy", "own")
 
 
 @pytest.mark.group("browsers")

@@ -58,7 +58,8 @@ impl Days {
                         format!("poolusages cannot be read: {message}")
                     },
                     Access::Forbidden { .. } | Access::Read { .. } => {
-                        "you may not list poolusages, as crawl-fleet-owner may".to_owned()
+                        "you may not list poolusages. The role crawl-fleet-owner allows that"
+                            .to_owned()
                     },
                 };
                 let gap = format!(

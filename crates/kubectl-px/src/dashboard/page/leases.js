@@ -17,7 +17,7 @@ function holder({ pod, user }) {
 function whose({ only }, accessToOthers, { hasProxies }) {
   if (!only) return null;
   if (isRead(accessToOthers)) return h("p.notice.plain", `These are the leases of namespace ${only}, and those of other namespaces on its proxies.`);
-  const cause = accessToOthers.state === "forbidden" ? "you may not list poolusages, as crawl-fleet-owner may." : `poolusages cannot be read: ${accessToOthers.message}`;
+  const cause = accessToOthers.state === "forbidden" ? "you may not list poolusages. The role crawl-fleet-owner allows that." : `poolusages cannot be read: ${accessToOthers.message}`;
   const others = hasProxies && ` Those of other namespaces on its proxies are missing, because ${cause}`;
   return h("p.notice.forbidden", `These are only the leases of namespace ${only}.`, others);
 }

@@ -18,6 +18,7 @@ const state = (proxy) => proxy.state;
 const tone = (proxy) => TONES[state(proxy)] ?? "warn";
 // `health.condition` is the condition that explains the state. It is Provisioned only if the machine has trouble.
 const hasProvisioningTrouble = ({ health }) => health?.condition?.type === "Provisioned";
+const isExternal = ({ health, machine }) => Boolean(health) && !machine;
 const hasCooldown = ({ cooldowns }) => Object.keys(cooldowns).length > 0;
 /** A proxy in a good state still ranks as plain if its machine has trouble, it accepts no leases, or it has a cooldown. */
 function rank(proxy) {
@@ -84,7 +85,7 @@ function content(data, all) {
   ];
   const pool = (proxy) => (proxy.pool ? poolName(proxy) : `${proxy.namespace}, no pool`);
   const columns = [
-    { title: "Proxy", kind: "name", cell: (proxy) => [proxy.name, note(pool(proxy)), proxy.address && note(proxy.address)], sort: fullName },
+    { title: "Proxy", kind: "name", cell: (proxy) => [proxy.name, note(pool(proxy), isExternal(proxy) && [" · ", "External"]), proxy.address && note(proxy.address)], sort: fullName },
     { title: "State", cell: (proxy) => h("div.chips", badge(tone(proxy), state(proxy)), hasCooldown(proxy) && badge("warn", IN_COOLDOWN)), sort: state },
     { title: "Reason", kind: "wide", cell: (proxy) => [reason(proxy), cooldownNotes(proxy, data)], sort: (proxy) => proxy.health?.condition?.reason },
     ...(all.some((proxy) => proxy.machine) ? machineColumns : []),
