@@ -231,7 +231,7 @@ enum PxCommand {
     Doctor(Box<Doctor>),
     /// Show pools, proxies, bans, leases and AutoScalers in your browser.
     ///
-    /// Serves a live, read-only page on 127.0.0.1. Without --namespace it shows all namespaces that you may read.
+    /// Serves a live, read-only page on 127.0.0.1.
     #[command(after_help = dashboard::EXAMPLES)]
     Dashboard(Box<Dashboard>),
     /// Allow no new leases on proxies.

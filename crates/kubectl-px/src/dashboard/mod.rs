@@ -48,6 +48,7 @@ Examples:
   kubectl px dashboard -n crawlers --port 8090";
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("namespace", |flag| flag.help("Show only this namespace")))]
 pub(crate) struct Dashboard {
     /// Port on 127.0.0.1. By default a free one.
     #[arg(long, value_name = "PORT")]
