@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use crate::support::crawler::Crawler;
 use crate::support::{Environment, cluster_with_lease_apiserver, program, repository};
 
-fn read(path: &str) -> String {
+pub(crate) fn read(path: &str) -> String {
     std::fs::read_to_string(repository().join(path)).unwrap()
 }
 
@@ -105,6 +105,7 @@ const TESTED_PAGES: &[&str] = &[
     "docs/fleet/credentials.md",
     "docs/fleet/pools.md",
     "docs/fleet/replace.md",
+    "docs/fleet/two-teams.md",
     "docs/fleet/vendors.md",
     "docs/leases/admission.md",
     "docs/leases/leasing.md",
