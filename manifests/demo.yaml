@@ -65,6 +65,11 @@ spec:
       name: Hold
       priority: 1
       type: string
+    - description: Why the leases of a pool need its proxies
+      jsonPath: .status.lastDecision.metrics[*].need.message
+      name: Need
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -681,7 +686,9 @@ spec:
                               description: "On, or why it is off: Learning, Inaccurate or NoValue."
                               type: string
                             value:
-                              description: The expected load with the margin for errors, while it is on.
+                              description: >-
+                                The expected load with the margin for errors, while it is on. For the type
+                                LeaseDemand, it is a number of replicas.
                               format: double
                               type: number
                           required:
@@ -691,13 +698,28 @@ spec:
                         name:
                           description: The name of the metric.
                           type: string
+                        need:
+                          description: "For the type LeaseDemand: the need that asks for the most proxies."
+                          properties:
+                            message:
+                              description: The need in words, with its number of leases.
+                              type: string
+                            reason:
+                              description: AllLeases, BusiestSite, Cooldowns or WaitingLease.
+                              type: string
+                          required:
+                          - message
+                          - reason
+                          type: object
                         recommendedReplicas:
                           description: The replicas that the load needs.
                           format: int32
                           minimum: 0.0
                           type: integer
                         value:
-                          description: The load of the whole workload.
+                          description: >-
+                            The load of the whole workload. For the type LeaseDemand, it is the number of
+                            leases that `need` names.
                           format: double
                           type: number
                       required:
@@ -1957,6 +1979,78 @@ spec:
               exitIP:
                 description: The address that targets see, as probes report it.
                 type: string
+              history:
+                description: The last ten machines that have ended. `kubectl px history` shows them.
+                properties:
+                  dropped:
+                    description: How many older machines have been dropped to make room.
+                    format: int32
+                    minimum: 0.0
+                    type: integer
+                  machines:
+                    description: The machines in the order of their ends, the newest last.
+                    items:
+                      description: One instance at a cloud, from its start to its end.
+                      properties:
+                        address:
+                          description: Its last address. Absent if it never had one.
+                          type: string
+                        cause:
+                          description: >-
+                            Why it was given up, such as Preempted or MaxAge. A machine that is still
+                            draining has its cause already.
+                          type: string
+                        detail:
+                          description: What else is known about the cause, such as the error of the last probe.
+                          type: string
+                        ended:
+                          description: When the cloud accepted its deletion, or the operator noticed that it was gone.
+                          format: date-time
+                          type: string
+                        exitIP:
+                          description: The address that sites saw, if that was another one.
+                          type: string
+                        instance:
+                          description: The provider's ID of the instance.
+                          type: string
+                        machineType:
+                          description: Its machine type, if that is known.
+                          type: string
+                        pricePerHour:
+                          description: The last `pricePerHour` of its placement. Absent if it has none.
+                          type: string
+                        provider:
+                          description: The name of its provider.
+                          type: string
+                        proxy:
+                          description: The name of its Proxy.
+                          type: string
+                        spot:
+                          description: Whether it is a spot instance.
+                          type: boolean
+                        started:
+                          description: When the cloud created it.
+                          format: date-time
+                          type: string
+                        wholeHours:
+                          description: >-
+                            Which hours of an instance its cloud bills in full, however little of them is
+                            used.
+                          enum:
+                          - Every
+                          - First
+                          type: string
+                        zone:
+                          description: The provider's zone.
+                          type: string
+                      required:
+                      - instance
+                      - provider
+                      - proxy
+                      - started
+                      type: object
+                    type: array
+                type: object
               instanceFailures:
                 description: >-
                   Recent instances that failed or were reclaimed, the newest last. Entries older
@@ -2004,6 +2098,66 @@ spec:
                 - Shared
                 - PerLease
                 type: string
+              machine:
+                description: The present machine, as `history` will show it.
+                properties:
+                  address:
+                    description: Its last address. Absent if it never had one.
+                    type: string
+                  cause:
+                    description: >-
+                      Why it was given up, such as Preempted or MaxAge. A machine that is still
+                      draining has its cause already.
+                    type: string
+                  detail:
+                    description: What else is known about the cause, such as the error of the last probe.
+                    type: string
+                  ended:
+                    description: When the cloud accepted its deletion, or the operator noticed that it was gone.
+                    format: date-time
+                    type: string
+                  exitIP:
+                    description: The address that sites saw, if that was another one.
+                    type: string
+                  instance:
+                    description: The provider's ID of the instance.
+                    type: string
+                  machineType:
+                    description: Its machine type, if that is known.
+                    type: string
+                  pricePerHour:
+                    description: The last `pricePerHour` of its placement. Absent if it has none.
+                    type: string
+                  provider:
+                    description: The name of its provider.
+                    type: string
+                  proxy:
+                    description: The name of its Proxy.
+                    type: string
+                  spot:
+                    description: Whether it is a spot instance.
+                    type: boolean
+                  started:
+                    description: When the cloud created it.
+                    format: date-time
+                    type: string
+                  wholeHours:
+                    description: >-
+                      Which hours of an instance its cloud bills in full, however little of them is
+                      used.
+                    enum:
+                    - Every
+                    - First
+                    type: string
+                  zone:
+                    description: The provider's zone.
+                    type: string
+                required:
+                - instance
+                - provider
+                - proxy
+                - started
+                type: object
               machineType:
                 description: "The machine type of the instance: that of the spec, or else the provider's default when the instance was created. Instances that 0.6.0 or an earlier release has created have none."
                 type: string
@@ -3327,6 +3481,80 @@ spec:
                   Whether an AutoScaler with `countCooldown` adds members when exits are in
                   cooldown. A lease that is denied for a cooldown is then told to try again soon.
                 type: boolean
+              history:
+                description: >-
+                  The last 100 machines of its members that have ended. `kubectl px history`
+                  shows them.
+                properties:
+                  dropped:
+                    description: How many older machines have been dropped to make room.
+                    format: int32
+                    minimum: 0.0
+                    type: integer
+                  machines:
+                    description: The machines in the order of their ends, the newest last.
+                    items:
+                      description: One instance at a cloud, from its start to its end.
+                      properties:
+                        address:
+                          description: Its last address. Absent if it never had one.
+                          type: string
+                        cause:
+                          description: >-
+                            Why it was given up, such as Preempted or MaxAge. A machine that is still
+                            draining has its cause already.
+                          type: string
+                        detail:
+                          description: What else is known about the cause, such as the error of the last probe.
+                          type: string
+                        ended:
+                          description: When the cloud accepted its deletion, or the operator noticed that it was gone.
+                          format: date-time
+                          type: string
+                        exitIP:
+                          description: The address that sites saw, if that was another one.
+                          type: string
+                        instance:
+                          description: The provider's ID of the instance.
+                          type: string
+                        machineType:
+                          description: Its machine type, if that is known.
+                          type: string
+                        pricePerHour:
+                          description: The last `pricePerHour` of its placement. Absent if it has none.
+                          type: string
+                        provider:
+                          description: The name of its provider.
+                          type: string
+                        proxy:
+                          description: The name of its Proxy.
+                          type: string
+                        spot:
+                          description: Whether it is a spot instance.
+                          type: boolean
+                        started:
+                          description: When the cloud created it.
+                          format: date-time
+                          type: string
+                        wholeHours:
+                          description: >-
+                            Which hours of an instance its cloud bills in full, however little of them is
+                            used.
+                          enum:
+                          - Every
+                          - First
+                          type: string
+                        zone:
+                          description: The provider's zone.
+                          type: string
+                      required:
+                      - instance
+                      - provider
+                      - proxy
+                      - started
+                      type: object
+                    type: array
+                type: object
               observedGeneration:
                 description: >-
                   The metadata.generation that this status describes. It is -1 until the operator

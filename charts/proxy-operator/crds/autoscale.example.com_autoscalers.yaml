@@ -51,6 +51,11 @@ spec:
       name: Hold
       priority: 1
       type: string
+    - description: Why the leases of a pool need its proxies
+      jsonPath: .status.lastDecision.metrics[*].need.message
+      name: Need
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -667,7 +672,9 @@ spec:
                               description: "On, or why it is off: Learning, Inaccurate or NoValue."
                               type: string
                             value:
-                              description: The expected load with the margin for errors, while it is on.
+                              description: >-
+                                The expected load with the margin for errors, while it is on. For the type
+                                LeaseDemand, it is a number of replicas.
                               format: double
                               type: number
                           required:
@@ -677,13 +684,28 @@ spec:
                         name:
                           description: The name of the metric.
                           type: string
+                        need:
+                          description: "For the type LeaseDemand: the need that asks for the most proxies."
+                          properties:
+                            message:
+                              description: The need in words, with its number of leases.
+                              type: string
+                            reason:
+                              description: AllLeases, BusiestSite, Cooldowns or WaitingLease.
+                              type: string
+                          required:
+                          - message
+                          - reason
+                          type: object
                         recommendedReplicas:
                           description: The replicas that the load needs.
                           format: int32
                           minimum: 0.0
                           type: integer
                         value:
-                          description: The load of the whole workload.
+                          description: >-
+                            The load of the whole workload. For the type LeaseDemand, it is the number of
+                            leases that `need` names.
                           format: double
                           type: number
                       required:

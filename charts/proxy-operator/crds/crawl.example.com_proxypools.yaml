@@ -1212,6 +1212,80 @@ spec:
                   Whether an AutoScaler with `countCooldown` adds members when exits are in
                   cooldown. A lease that is denied for a cooldown is then told to try again soon.
                 type: boolean
+              history:
+                description: >-
+                  The last 100 machines of its members that have ended. `kubectl px history`
+                  shows them.
+                properties:
+                  dropped:
+                    description: How many older machines have been dropped to make room.
+                    format: int32
+                    minimum: 0.0
+                    type: integer
+                  machines:
+                    description: The machines in the order of their ends, the newest last.
+                    items:
+                      description: One instance at a cloud, from its start to its end.
+                      properties:
+                        address:
+                          description: Its last address. Absent if it never had one.
+                          type: string
+                        cause:
+                          description: >-
+                            Why it was given up, such as Preempted or MaxAge. A machine that is still
+                            draining has its cause already.
+                          type: string
+                        detail:
+                          description: What else is known about the cause, such as the error of the last probe.
+                          type: string
+                        ended:
+                          description: When the cloud accepted its deletion, or the operator noticed that it was gone.
+                          format: date-time
+                          type: string
+                        exitIP:
+                          description: The address that sites saw, if that was another one.
+                          type: string
+                        instance:
+                          description: The provider's ID of the instance.
+                          type: string
+                        machineType:
+                          description: Its machine type, if that is known.
+                          type: string
+                        pricePerHour:
+                          description: The last `pricePerHour` of its placement. Absent if it has none.
+                          type: string
+                        provider:
+                          description: The name of its provider.
+                          type: string
+                        proxy:
+                          description: The name of its Proxy.
+                          type: string
+                        spot:
+                          description: Whether it is a spot instance.
+                          type: boolean
+                        started:
+                          description: When the cloud created it.
+                          format: date-time
+                          type: string
+                        wholeHours:
+                          description: >-
+                            Which hours of an instance its cloud bills in full, however little of them is
+                            used.
+                          enum:
+                          - Every
+                          - First
+                          type: string
+                        zone:
+                          description: The provider's zone.
+                          type: string
+                      required:
+                      - instance
+                      - provider
+                      - proxy
+                      - started
+                      type: object
+                    type: array
+                type: object
               observedGeneration:
                 description: >-
                   The metadata.generation that this status describes. It is -1 until the operator
