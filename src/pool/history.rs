@@ -19,8 +19,13 @@ pub(super) fn with_ends_of_members(pool: &ProxyPool, members: &[Arc<Proxy>]) -> 
     (!history.machines.is_empty()).then_some(history)
 }
 
-/// Why the machine of a member ends that the pool deletes. A member of a list has no machine.
+/// Why the machine of a member ends that the pool deletes. The first cause counts.
 pub(super) fn cause_of(reason: DeletionReason, member: &Member) -> Option<EndCause> {
+    member.machine_cause.or(own_cause(reason, member))
+}
+
+/// The cause that the pool has for deleting a member. A member of a list has no machine.
+fn own_cause(reason: DeletionReason, member: &Member) -> Option<EndCause> {
     Some(match reason {
         DeletionReason::Unlisted => return None,
         DeletionReason::TooMany | DeletionReason::Idle | DeletionReason::Overdue => {
@@ -45,7 +50,7 @@ pub(super) fn cause_to_write(reason: DeletionReason, member: &Member) -> Option<
     let is_surplus = matches!(reason, DeletionReason::Idle | DeletionReason::Overdue);
     let implied = is_surplus.then_some(EndCause::ScaledDown);
     let known = member.end_cause.or(implied);
-    cause_of(reason, member).filter(|cause| Some(*cause) != known)
+    own_cause(reason, member).filter(|cause| Some(*cause) != known)
 }
 
 /// Plans to remove the cause from members whose deletion has failed, and that the pool now keeps.

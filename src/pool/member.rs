@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::history::EndCause;
+use crawl_api::history::{EndCause, Machine};
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::{conditions as c, names};
@@ -142,6 +142,8 @@ pub(super) struct Member {
     pub failed_boot: Option<Timestamp>,
     /// The cause that the pool has written into it in order to delete it.
     pub end_cause: Option<EndCause>,
+    /// The cause for which its machine has been given up already.
+    pub machine_cause: Option<EndCause>,
     /// The time until this state changes without an event.
     pub next_change: Option<Duration>,
 }
@@ -232,6 +234,7 @@ impl Member {
             keeps_served_machine: keeps_served_machine(proxy),
             failed_boot: failed_boots::failed_since(proxy),
             end_cause: end_cause.and_then(|name| EndCause::parse(name)),
+            machine_cause: proxy.machine().and_then(Machine::end_cause),
             next_change,
             uid,
         }

@@ -15,7 +15,7 @@ export interface SiteResponse {
 export interface LeaseOptions {
   /** `NAME` or `NAMESPACE/NAME`. The default is the pool of the forwarder. */
   pool?: string;
-  /** Labels that the proxies must have, such as `{ geo: "eu" }`. The default is the selector of the forwarder. */
+  /** Labels that the proxies must have, such as `{ geo: "eu" }`. Without `pool`, the default is the forwarder's selector. */
   selector?: Record<string, string>;
   /** The name of a sticky session, such as an account. All its requests use the same exit. */
   session?: string;

@@ -18,7 +18,7 @@ use crawl_api::proxy::Proxy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::Serialize;
 
-use self::output::{Question, render, render_proxies};
+use self::output::{Question, render, render_proxies, render_reasons};
 use crate::error::Error;
 use crate::finding::Scope;
 use crate::lease::flags::{SchemeFlag, check_site, scheme};
@@ -79,7 +79,7 @@ impl Why {
         };
         query.parsed_selector()?;
         let session = self.kube.session().await?;
-        let Answer { text, review } = Box::pin(answer(&session, &query)).await?;
+        let Answer { text, review, .. } = Box::pin(answer(&session, &query)).await?;
         let may_shorten = !self.all && std::io::stdout().is_terminal();
         print(&format!("{text}\n{}", render_proxies(&review, may_shorten)))
     }
@@ -109,6 +109,9 @@ impl Query {
 pub(crate) struct Answer {
     /// Everything that the command prints above its table of proxies.
     pub(crate) text: String,
+    /// The part of `text` that says what keeps proxies from the lease, and what to do.
+    #[serde(skip)]
+    pub(crate) reasons: String,
     /// It has the verdict for each proxy.
     pub(crate) review: LeaseReviewStatus,
 }
@@ -161,7 +164,12 @@ pub(crate) async fn answer(session: &Session, query: &Query) -> Result<Answer, E
             "\n{subject} only one proxy, which counts as one exit.\n{GATEWAY_ADVICE}\n"
         )]);
     }
-    Ok(Answer { text, review })
+    let reasons = render_reasons(&review, &limits, &question);
+    Ok(Answer {
+        text,
+        reasons,
+        review,
+    })
 }
 
 /// Explains why the server has refused the review. A user may have written the name of a Proxy in
@@ -302,6 +310,13 @@ mod tests {
             short.ends_with("eu-7    InCooldown\n--all shows 14 more.\n"),
             "{short}"
         );
+    }
+
+    #[test]
+    fn a_table_that_lacks_proxies_says_so() {
+        let review = full("InCooldown", json!({"proxies": [proxy(0, None)]}));
+        let table = render_proxies(&from_value(review).unwrap(), false);
+        assert!(table.contains("only 1 of the 20 proxies"), "{table}");
     }
 
     #[test]

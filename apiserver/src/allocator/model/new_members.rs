@@ -70,7 +70,12 @@ impl NewMembers {
         }
         // The number of probed members in each destination, and of those that match.
         let mut counts = vec![(0_usize, 0_usize); self.destinations.len()];
-        for member in members.filter(|it| it.lifecycle != Lifecycle::Starting) {
+        let mut has_unprobed = false;
+        for member in members {
+            if member.lifecycle == Lifecycle::Starting {
+                has_unprobed = true;
+                continue;
+            }
             let matches = selector.matches_exit(&member.labels);
             for (places, (all, matching)) in self.destinations.iter().zip(&mut counts) {
                 if places.iter().any(|place| place.contains(&member.place)) {
@@ -82,6 +87,8 @@ impl NewMembers {
         let prospects = counts.into_iter().map(|(all, matching)| match all {
             0 => Prospect::Unknown,
             _ if matching * 2 > all => Prospect::Match,
+            // It may be the successor of the only member that has matched.
+            _ if has_unprobed => Prospect::Unknown,
             _ => Prospect::NoMatch,
         });
         prospects.max().unwrap_or(Prospect::Unknown)
@@ -149,6 +156,7 @@ mod tests {
             (json!({}), &[("fsn1", "?")], Unknown),
             (json!({}), &[de, ("fsn1", "?")], Match),
             (json!({}), &[fi], NoMatch),
+            (json!({}), &[fi, fi, ("fsn1", "?")], Unknown),
             (pool("Ordered", false), &[fi, fi, de], NoMatch),
             (pool("Ordered", false), &[fi, de, de], Match),
             (pool("Ordered", true), &[fi, de, de], NoMatch),

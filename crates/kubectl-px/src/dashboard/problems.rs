@@ -81,12 +81,9 @@ pub(super) struct Explained {
 impl Explained {
     /// Returns `None` if proxies are free, because the question is then not that of the leases.
     pub(super) fn new(question: Question, answer: &Answer) -> Option<Self> {
-        // The summary of the crawl comes before the reasons, and the table of sites has it already.
-        let lines = answer.text.lines();
-        let reasons: Vec<_> = lines.skip_while(|it| !it.starts_with("A lease ")).collect();
-        (answer.review.free == 0 && !reasons.is_empty()).then(|| Self {
+        (answer.review.free == 0).then(|| Self {
             question,
-            reasons: reasons.join("\n"),
+            reasons: answer.reasons.trim_end().to_owned(),
         })
     }
 }

@@ -284,7 +284,8 @@ fn leases_without_a_proxy_get_one_card_with_the_answer_of_why() {
         snapshot.demands = part([demand(&status)]);
         let overview = Overview::new(&snapshot, &[]);
         let answer = Answer {
-            text: "The crawl is healthy.\n\nA lease can get 0 of 4 proxies.\n".to_owned(),
+            text: String::new(),
+            reasons: "A lease can get 0 of 4 proxies.\n".to_owned(),
             review: serde_json::from_value(json!({"free": 0})).unwrap(),
         };
         let explain = |question| Explained::new(question, &answer).unwrap();

@@ -4,7 +4,6 @@
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::text::single_line;
-use kube::ResourceExt;
 use kube::api::ListParams;
 use runtime_kit::{Clock, SystemClock};
 use serde_json::json;
@@ -37,11 +36,9 @@ pub(super) async fn of_gone_member(session: &Session, name: &str) -> Option<Doct
         last.machine.end()?,
         last.explanation().or_else(|| last.machine.cause.clone())?,
     );
-    let owner = pools.iter().find(|it| it.name_any() == pool)?;
     let next = format!(
-        "nothing about this member. To check its pool, run kubectl px doctor --pool {}/{}",
-        owner.namespace()?,
-        owner.name_any()
+        "nothing about this member. To check its pool, run kubectl px doctor --pool {}/{pool}",
+        session.namespace
     );
     let now = SystemClock::new().now();
     Some(DoctorReport {

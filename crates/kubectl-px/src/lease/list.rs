@@ -80,10 +80,22 @@ impl List {
     async fn show(&self) -> Result<(), Error> {
         let pool = self.pool.resolve()?;
         let session = self.kube.session().await?;
-        let (leases, others) = futures::try_join!(
+        let (leases, others) = futures::join!(
             self.read(&session, pool.as_ref()),
             self.read_others(&session, pool.as_ref())
-        )?;
+        );
+        let others = others?;
+        let leases = match leases {
+            // The owner of a pool often has no role in the namespace of the kubeconfig.
+            Err(error)
+                if error.is_forbidden()
+                    && others.is_some()
+                    && self.leaves_namespace(pool.as_ref(), &session) =>
+            {
+                Vec::new()
+            },
+            leases => leases?,
+        };
         let is_empty = leases.is_empty() && others.as_ref().is_none_or(Vec::is_empty);
         if is_empty {
             self.explain_absence(&session, pool.as_ref()).await?;
@@ -126,6 +138,12 @@ impl List {
                 print(&format!("{list:#}\n"))
             },
         }
+    }
+
+    /// Whether the question is about the whole of a pool outside the namespace of the kubeconfig.
+    fn leaves_namespace(&self, pool: Option<&PoolRef>, session: &Session) -> bool {
+        let names_namespaces = self.all_namespaces || self.kube.has_namespace();
+        !names_namespaces && owner_of(pool, session) != session.namespace
     }
 
     /// Whether `--proxy`, `--site` and `--holder` select a lease.
@@ -176,14 +194,21 @@ impl List {
         pool: Option<&PoolRef>,
     ) -> Result<Option<Vec<PoolLease>>, Error> {
         let owner = owner_of(pool, session);
-        // With a pool of another namespace, the question is what this namespace has in it.
-        if self.all_namespaces || owner != session.namespace {
+        let leaves_namespace = self.leaves_namespace(pool, session);
+        // If -n names another namespace than the pool's, the question is what that one has in it.
+        if self.all_namespaces || (owner != session.namespace && !leaves_namespace) {
             return Ok(Some(Vec::new()));
         }
-        let mut leases = match pool_leases::of_other_namespaces(session).await {
+        let of_owner = session.in_namespace(owner);
+        let mut leases = match pool_leases::of_other_namespaces(&of_owner).await {
             Err(error) if error.is_forbidden() => return Ok(None),
             leases => leases?,
         };
+        if leaves_namespace {
+            leases.retain(|lease| lease.namespace != session.namespace);
+            let in_owner = self.read(&of_owner, pool).await?;
+            leases.extend(in_owner.into_iter().map(PoolLease::from));
+        }
         leases.retain(|lease| {
             pool.is_none_or(|pool| lease.pool.as_ref() == Some(&pool.name)) && self.selects(lease)
         });

@@ -124,7 +124,7 @@ fn render_summary(summary: &SiteSummary, with_namespace: bool) -> String {
 }
 
 /// How many proxies a lease could get, and a remedy for each reason against the others.
-fn render_reasons(
+pub(super) fn render_reasons(
     status: &LeaseReviewStatus,
     limits: &SiteLimits,
     question: &Question<'_>,
@@ -289,7 +289,14 @@ pub(super) fn render_proxies(status: &LeaseReviewStatus, may_shorten: bool) -> S
             ]);
         }
     }
-    let table = render_table(&["PROXY", "VERDICT", "UNTIL"], &rows);
+    let mut table = render_table(&["PROXY", "VERDICT", "UNTIL"], &rows);
+    let refused: i32 = status.reasons.iter().map(|it| it.proxies).sum();
+    let (listed, all) = (status.proxies.len(), status.free + refused);
+    if usize::try_from(all).is_ok_and(|all| all > listed) {
+        table.extend([format!(
+            "The server lists only {listed} of the {all} proxies, the free ones first.\n"
+        )]);
+    }
     match status.proxies.len() - rows.len() {
         0 => table,
         more => format!("{table}--all shows {more} more.\n"),
