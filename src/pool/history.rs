@@ -21,7 +21,7 @@ pub(super) fn with_ends_of_members(pool: &ProxyPool, members: &[Arc<Proxy>]) -> 
 
 /// Why the machine of a member ends that the pool deletes. The first cause counts.
 pub(super) fn cause_of(reason: DeletionReason, member: &Member) -> Option<EndCause> {
-    member.machine_cause.or(own_cause(reason, member))
+    member.machine_cause.or_else(|| own_cause(reason, member))
 }
 
 /// The cause that the pool has for deleting a member. A member of a list has no machine.

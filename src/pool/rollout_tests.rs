@@ -183,6 +183,7 @@ impl Simulation {
             is_booting: *health == Health::Starting,
             failed_boot: None,
             end_cause: None,
+            machine_cause: None,
             next_change: None,
         }
     }

@@ -84,7 +84,7 @@ impl SiteLimits {
             pool: review
                 .fallback_pool
                 .as_deref()
-                .or(pool.map(|pool| &*pool.name)),
+                .or_else(|| pool.map(|pool| &*pool.name)),
         };
         let is_asked_for = |crawl: &&Crawl<'_>| {
             let is_in_pool =

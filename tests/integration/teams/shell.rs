@@ -54,6 +54,11 @@ impl Shell {
 
     /// Returns the output of a script, as `Err` if it fails.
     fn try_run(&self, script: &str) -> Result<String, String> {
+        let (has_succeeded, text) = self.output(script);
+        if has_succeeded { Ok(text) } else { Err(text) }
+    }
+
+    fn output(&self, script: &str) -> (bool, String) {
         let script = format!("exec 2>&1\n{}", self.rename(script));
         let output = Command::new("bash")
             .args(["-e", "-u", "-c", &script])
@@ -64,12 +69,7 @@ impl Shell {
             .output()
             .unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
-        let text = text.replace(self.prefix, "");
-        if output.status.success() {
-            Ok(text)
-        } else {
-            Err(text)
-        }
+        (output.status.success(), text.replace(self.prefix, ""))
     }
 
     pub(super) fn run(&self, script: &str) -> String {

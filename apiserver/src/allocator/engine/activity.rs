@@ -141,9 +141,9 @@ impl State {
             }
         }
         for request in wanted {
-            let pool = match &request.candidates {
-                pool @ Candidates::Pool(_) => pool.clone(),
-                others => Candidates::Namespace(others.namespace().into()),
+            let pool = match request.candidates.pool() {
+                Some(pool) => Candidates::Pool(pool.clone()),
+                None => Candidates::Namespace(request.candidates.namespace().into()),
             };
             change(
                 &request.namespace,

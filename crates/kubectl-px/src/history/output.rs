@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use runtime_kit::plural::{count, count_with};
 use serde_json::{Value, json};
 
-use super::records::{Kind, Record, Records};
+use super::records::{Dropped, Kind, Record, Records};
 use crate::numbers::decimal_number;
 use crate::top::output::{Cell, Column, Format, Sheet};
 
@@ -21,7 +21,7 @@ impl Records<'_> {
             lines.push(format!("{cause}: {}.", cause.explanation()));
         }
         lines.extend(self.describe_cost(now));
-        lines.extend(self.dropped.iter().map(|it| it.describe()));
+        lines.extend(self.dropped.iter().map(Dropped::describe));
         let mut text = self.sheet(has_namespaces, now).render(Format::Table);
         if !text.is_empty() && !lines.is_empty() {
             text.push('\n');
