@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use crawl_api::cooldown::{ProxyCooldown, ProxyCooldownSpec};
 use crawl_api::lease::LEASE_GROUP;
+use crawl_api::proxy::Proxy;
 use crawl_api::{site, target};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Api, ResourceExt};
 use runtime_kit::{Clock, SystemClock};
 
 pub(crate) use self::forgive::Forgive;
+use crate::batches;
 use crate::duration::parse_timeout;
 use crate::error::Error;
 use crate::lease::flags::check_site;
@@ -48,7 +50,7 @@ impl Cool {
         let (session, proxies) = self.selection.read(&self.kube).await?;
         let until = SystemClock::new().now() + Duration::from_secs(self.duration.into());
         let api: Api<ProxyCooldown> = session.api();
-        for proxy in proxies {
+        let create = async |proxy: &Proxy| {
             let exit_ip = proxy.exit_ip().map(ToOwned::to_owned);
             // A cooldown names the exit IP, or the proxy's UID if that address is unknown.
             let spec = ProxyCooldownSpec {
@@ -60,13 +62,11 @@ impl Cool {
             // The server chooses the name, and covers the whole /64 if the pool counts that as one exit.
             let cooldown = ProxyCooldown::new("", spec);
             let params = post_params();
-            let created = session
-                .request_for(PLURAL, "create", async || {
-                    api.create(&params, &cooldown).await
-                })
-                .await?;
-            print(&format!("{} created\n", qualified_name(&created)))?;
-        }
+            let request = async || api.create(&params, &cooldown).await;
+            session.request_for(PLURAL, "create", request).await
+        };
+        let report = |created| print(&format!("{} created\n", qualified_name(&created)));
+        batches::send(&proxies, create, report).await?;
         if self.selection.is_group()
             && let Some(Ok(domain)) = self.target.as_deref().map(target::registrable)
         {

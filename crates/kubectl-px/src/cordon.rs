@@ -16,6 +16,7 @@ use kube::api::{ListParams, Patch};
 use runtime_kit::shell;
 use serde_json::{Value, json};
 
+use crate::batches;
 use crate::error::Error;
 use crate::existing::enumerate;
 use crate::selection::{Selection, members_of, qualified_name};
@@ -183,17 +184,16 @@ async fn apply(operation: Operation, flags: &CordonFlags) -> Result<(Session, Ve
     let api = session.proxies();
     let params = patch_params();
     let patch = Patch::Merge(json!({"spec": operation.spec()}));
+    let change = async |proxy: &Proxy| {
+        if operation.is_done(proxy) {
+            return Ok((proxy.clone(), true));
+        }
+        let name = proxy.name_any();
+        let request = async || api.patch(&name, &params, &patch).await;
+        Ok((session.request("patch", request).await?, false))
+    };
     let mut changed = Vec::new();
-    for proxy in selected {
-        let was_done = operation.is_done(&proxy);
-        let proxy = if was_done {
-            proxy
-        } else {
-            let name = proxy.name_any();
-            session
-                .request("patch", async || api.patch(&name, &params, &patch).await)
-                .await?
-        };
+    let report = |(proxy, was_done): (Proxy, bool)| {
         let name = qualified_name(&proxy);
         match flags.output {
             None => {
@@ -209,7 +209,9 @@ async fn apply(operation: Operation, flags: &CordonFlags) -> Result<(Session, Ve
             ));
         }
         changed.push(proxy);
-    }
+        Ok(())
+    };
+    batches::send(&selected, change, report).await?;
     if flags.output == Some(ProxyOutput::Json) {
         let list = json!({"apiVersion": "v1", "kind": "List", "items": changed});
         print(&format!("{list:#}\n"))?;

@@ -3,6 +3,7 @@
 //! They call the API server with the caller's kubeconfig, and print and fail as kubectl does.
 
 mod autoscaler;
+mod batches;
 pub mod cli;
 mod completion;
 mod connect;

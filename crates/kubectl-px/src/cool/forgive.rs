@@ -10,12 +10,12 @@ use std::process::ExitCode;
 use crawl_api::cooldown::{ProxyCooldown, exits_covering};
 use crawl_api::proxy::Proxy;
 use crawl_api::usage::{PoolUsage, first_day};
-use futures::{StreamExt, stream};
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, ResourceExt};
 use runtime_kit::{Clock, SystemClock};
 
 use super::{PLURAL, qualified_name};
+use crate::batches;
 use crate::error::Error;
 use crate::lease::flags::check_site;
 use crate::selection::Selection;
@@ -23,8 +23,6 @@ use crate::session::{KubeFlags, Session};
 use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 use crate::usage_rows::rows_since;
 
-/// The number of cooldowns that are deleted at the same time.
-const CONCURRENCY: usize = 16;
 /// The days on which a ban can have been reported whose cooldown still lasts.
 const DAYS_OF_BANS: u8 = 2;
 
@@ -132,24 +130,23 @@ async fn delete(
     cooldowns: &[ProxyCooldown],
     suffix: &str,
 ) -> Result<usize, Error> {
-    let api: &Api<ProxyCooldown> = &session.api();
-    let params = &DeleteParams::default();
-    let requests = cooldowns.iter().map(|cooldown| async move {
+    let api: Api<ProxyCooldown> = session.api();
+    let params = DeleteParams::default();
+    let delete = async |cooldown: &ProxyCooldown| {
         let name = cooldown.name_any();
-        let request = async || api.delete(&name, params).await.map(drop);
-        let result = session.request_for(PLURAL, "delete", request).await;
-        (cooldown, result)
-    });
-    let mut results = stream::iter(requests).buffered(CONCURRENCY);
-    let mut deleted = 0;
-    while let Some((cooldown, result)) = results.next().await {
-        match result {
-            Err(error) if error.is_object_missing() => continue,
-            result => result?,
+        let request = async || api.delete(&name, &params).await;
+        match session.request_for(PLURAL, "delete", request).await {
+            Err(error) if error.is_object_missing() => Ok(None),
+            result => result.map(|_| Some(qualified_name(cooldown))),
         }
-        print(&format!("{} deleted{suffix}\n", qualified_name(cooldown)))?;
+    };
+    let mut deleted = 0;
+    let report = |name: Option<String>| {
+        let Some(name) = name else { return Ok(()) };
         deleted += 1;
-    }
+        print(&format!("{name} deleted{suffix}\n"))
+    };
+    batches::send(cooldowns, delete, report).await?;
     Ok(deleted)
 }
 
