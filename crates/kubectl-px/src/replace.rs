@@ -116,7 +116,7 @@ impl Replace {
                     single_line(&replacement.request.token)
                 ));
             } else if self.dry_run != DryRun::Client {
-                Box::pin(submit(&session, replacement, self.dry_run)).await?;
+                Box::pin(submit(&session, &pool, replacement, self.dry_run)).await?;
             }
             warn_about_pool(&pool, replacement);
             self.print_members(&replacement.members)?;
@@ -264,6 +264,7 @@ fn is_kept_by_pause(member: &Proxy) -> bool {
 /// Adds the request to its pool, and removes the earlier ones of this command that are done.
 async fn submit(
     session: &Session,
+    pool: &ProxyPool,
     replacement: &Replacement,
     dry_run: DryRun,
 ) -> Result<(), Error> {
@@ -274,17 +275,24 @@ async fn submit(
         dry_run: dry_run == DryRun::Server,
         ..patch_params()
     };
+    let is_own = |earlier: &ReplaceRequest| earlier.token.starts_with(TOKEN_PREFIX);
+    let has_earlier = pool.spec.replace_requests.iter().any(is_own);
     loop {
-        let members = session.list::<Proxy>(&members_of(name)).await?.readable;
+        // Listing a large pool takes seconds, and only earlier requests need it.
+        let mut members = None;
+        if has_earlier {
+            members = Some(session.list::<Proxy>(&members_of(name)).await?.readable);
+        }
         let pool: ProxyPool = session.get(name).await?;
         let mut requests = pool.spec.replace_requests;
-        let is_unfinished = |earlier: &ReplaceRequest| {
-            members
-                .iter()
-                .any(|member| earlier.applies_to(member) && !is_kept_by_pause(member))
-        };
-        requests
-            .retain(|earlier| !earlier.token.starts_with(TOKEN_PREFIX) || is_unfinished(earlier));
+        if let Some(members) = members {
+            let is_unfinished = |earlier: &ReplaceRequest| {
+                members
+                    .iter()
+                    .any(|member| earlier.applies_to(member) && !is_kept_by_pause(member))
+            };
+            requests.retain(|earlier| !is_own(earlier) || is_unfinished(earlier));
+        }
         requests.push(request.clone());
         // The patch replaces the whole list, so it must fail if somebody else has changed the pool meanwhile.
         let patch = Patch::Merge(json!({

@@ -11,11 +11,12 @@ use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
-use kube::api::{ListParams, PatchParams, PostParams};
+use kube::api::{ListParams, ObjectList, PatchParams, PostParams};
 use kube::config::{AuthInfo, InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Api, Client, Config, Resource};
 use lease_client::{is_object_missing, obey_retry_after};
 use runtime_kit::decode::RawObject;
+use runtime_kit::managed_fields::DecodedAsRaw;
 use runtime_kit::names::dns_label_errors;
 use runtime_kit::{kubeconfig_files, managed_fields};
 use serde_json::json;
@@ -164,10 +165,8 @@ impl Session {
         &self,
         params: &ListParams,
     ) -> Result<Listing<K>, Error> {
-        let api = self.api::<RawObject<K>>();
-        let plural = K::plural(&());
-        let list = self.request_for(&plural, "list", async || api.list(params).await);
-        Ok(Listing::of(list.await?))
+        let page = self.list_raw(Some(&self.namespace), params).await?;
+        Ok(Listing::of(page))
     }
 
     /// Lists the objects of a namespace, or of all if it is `None`, and warns of unreadable ones.
@@ -176,13 +175,23 @@ impl Session {
         namespace: Option<&str>,
         params: &ListParams,
     ) -> Result<Vec<K>, Error> {
-        let api: Api<RawObject<K>> = match namespace {
-            Some(namespace) => Api::namespaced(self.client.clone(), namespace),
-            None => Api::all(self.client.clone()),
+        let page = self.list_raw(namespace, params).await?;
+        Ok(Listing::of(page).skip_unreadable())
+    }
+
+    /// Sends one request for the objects of a namespace, or of all if it is `None`.
+    pub(crate) async fn list_raw<K: NamespacedKind>(
+        &self,
+        namespace: Option<&str>,
+        params: &ListParams,
+    ) -> Result<ObjectList<RawObject<K>>, Error> {
+        let requests = kube::core::Request::new(K::url_path(&(), namespace));
+        let list = async || {
+            let mut request = requests.list(params).map_err(kube::Error::BuildRequest)?;
+            request.extensions_mut().insert(DecodedAsRaw);
+            self.client.request(request).await
         };
-        let plural = K::plural(&());
-        let list = self.request_for(&plural, "list", async || api.list(params).await);
-        Ok(Listing::of(list.await?).skip_unreadable())
+        self.request_for(&K::plural(&()), "list", list).await
     }
 
     /// Gets an object that the user has named. If it is missing, the error names those that exist.

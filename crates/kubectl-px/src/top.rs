@@ -18,9 +18,8 @@ use crawl_api::lease::PoolRef;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::target;
+use kube::ResourceExt;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
-use runtime_kit::decode::RawObject;
 
 pub(crate) use self::last_hour::success_percent;
 use self::output::Format;
@@ -151,12 +150,9 @@ impl Top {
         let namespace = wanted.and_then(|pool| pool.namespace.as_ref());
         let session = session.in_namespace(namespace.unwrap_or(&session.namespace));
         let all = ListParams::default();
-        let api: Api<RawObject<ProxyPool>> = if self.all_namespaces && wanted.is_none() {
-            Api::all(session.client.clone())
-        } else {
-            session.api()
-        };
-        let pools = session.request("list", async || api.list(&all).await);
+        let is_everywhere = self.all_namespaces && wanted.is_none();
+        let only = (!is_everywhere).then_some(session.namespace.as_str());
+        let pools = session.list_raw::<ProxyPool>(only, &all);
         let mut pools = Listing::of(pools.await?).readable;
         pools.retain(|pool| wanted.is_none_or(|wanted| wanted.name == pool.name_any()));
         for line in machines::describe(&pools) {

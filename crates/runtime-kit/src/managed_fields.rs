@@ -13,11 +13,16 @@ use kube::client::Body;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+/// An extension of a request whose response is decoded into [`RawObject`](crate::decode::RawObject)s. They skip
+/// managedFields, so checking those would only double the work for a long list.
+#[derive(Clone, Copy, Debug)]
+pub struct DecodedAsRaw;
+
 /// Wraps a client, so that objects with unreadable managedFields arrive without any. If such an object is written back,
 /// the API server keeps the managedFields that it has stored.
 ///
-/// In a watch, the wrapper only replaces invalid UTF-8. That is enough, because watches decode into a
-/// [`RawObject`](crate::decode::RawObject), which skips managedFields.
+/// In a watch and with [`DecodedAsRaw`], the wrapper only replaces invalid UTF-8. That is enough, because watches also
+/// decode into a [`RawObject`](crate::decode::RawObject).
 pub fn ignore_unreadable(client: Client) -> Client {
     let namespace = client.default_namespace().to_owned();
     let valid_until = *client.valid_until();
@@ -32,13 +37,14 @@ async fn send(
 ) -> kube::Result<Response<UnsyncBoxBody<Bytes, kube::Error>>> {
     let query = request.uri().query().unwrap_or_default();
     let is_watch = query.split('&').any(|pair| pair == "watch=true");
+    let is_raw = is_watch || request.extensions().get::<DecodedAsRaw>().is_some();
     let (mut head, body) = client.send(request).await?.into_parts();
     let content_type = head.headers.get(header::CONTENT_TYPE);
     if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json")) {
         return Ok(Response::from_parts(head, body.boxed_unsync()));
     }
     head.headers.remove(header::CONTENT_LENGTH);
-    let body = if is_watch {
+    let body = if is_raw {
         let mut text = LossyUtf8::default();
         body.map_frame(move |frame| frame.map_data(|chunk| text.push(&chunk)))
             .boxed_unsync()

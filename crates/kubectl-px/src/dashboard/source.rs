@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::NamespaceResourceScope;
+use kube::Resource;
 use kube::api::ListParams;
-use kube::{Api, Resource};
-use runtime_kit::decode::RawObject;
 use runtime_kit::{Clock, SystemClock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -215,8 +214,7 @@ where
     async fn read(&self, reader: &Reader) -> Result<Part<K>, Error> {
         let Reader { session, clock, .. } = reader;
         if reader.all_namespaces && clock.elapsed() >= self.all_forbidden_until.get() {
-            let all = Api::all(session.client.clone());
-            match self.list(reader, all, None).await {
+            match self.list(reader, None).await {
                 Err(error) if error.is_forbidden() => {
                     let until = clock.elapsed() + FORBIDDEN_FOR;
                     self.all_forbidden_until.set(until);
@@ -225,23 +223,16 @@ where
             }
         }
         let only = Some(session.namespace.clone());
-        self.list(reader, session.api(), only).await
+        self.list(reader, only).await
     }
 
-    async fn list(
-        &self,
-        reader: &Reader,
-        api: Api<RawObject<K>>,
-        only: Option<String>,
-    ) -> Result<Part<K>, Error> {
-        let plural = K::plural(&());
+    async fn list(&self, reader: &Reader, only: Option<String>) -> Result<Part<K>, Error> {
         let mut params = ListParams::default().limit(PAGE_SIZE);
         params.field_selector = self.fields.map(|selector| selector(reader.clock.now()));
         let mut objects = Vec::new();
         let mut unreadable = Vec::new();
         loop {
-            let request = async || api.list(&params).await;
-            let page = reader.session.request_for(&plural, "list", request).await?;
+            let page = reader.session.list_raw(only.as_deref(), &params).await?;
             let listing = Listing::of(page.items);
             objects.extend(listing.readable);
             unreadable.extend(listing.unreadable.iter().map(ToString::to_string));

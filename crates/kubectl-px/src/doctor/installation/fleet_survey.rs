@@ -9,9 +9,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::site::ProxySite;
-use kube::Api;
 use kube::api::ListParams;
-use runtime_kit::decode::RawObject;
 
 use super::autoscalers::check_profiles;
 use super::opening::check_namespaces;
@@ -160,9 +158,7 @@ impl Lister<'_> {
         let session = self.session;
         let params = ListParams::default();
         if self.all_namespaces {
-            let cluster: Api<RawObject<K>> = Api::all(session.client.clone());
-            let list = session.request("list", async || cluster.list(&params).await);
-            match list.await {
+            match session.list_raw(None, &params).await {
                 Err(error) if error.is_forbidden() => {},
                 list => return list.map(Listing::of),
             }
