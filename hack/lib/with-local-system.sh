@@ -4,6 +4,7 @@
 #
 # LOCAL_SYSTEM_DIR is the folder for data and logs, which each run deletes first. If BENCH_PROGRAMS is set, nothing is
 # compiled, and the programs come from that folder. That folder needs devcluster and the programs of our image.
+# If LOCAL_SYSTEM_CLOUD is set, mock-cloud runs too, as the provider `local`, which may create machines at any rate.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -24,11 +25,17 @@ stop() {
 python=$(hack/setup/python.sh)/python
 trap stop EXIT
 start_control_plane
-echo_port=$(free_port)
-start echo "$bin/proxy-operator" echo --listen "127.0.0.1:$echo_port" --self-signed-dir "$dir/echo"
-wait_until 20 "the start of the echo target" test -s "$dir/echo/echo.key"
-start_operator --no-leader-elect --allow-proxy-cidrs 127.0.0.0/8 --echo-url "https://127.0.0.1:$echo_port/" \
-    --echo-key-file "$dir/echo/echo.key" --probe-ca-file "$dir/echo/ca.crt"
+if [ -n "${LOCAL_SYSTEM_CLOUD:-}" ]; then
+    start_mock_cloud --provision-delay 0s
+    sed -i -E 's/(callsPerHour|createsPerMinute): .*/\1: 10000000/' "$dir/providers.yaml"
+    start_operator --no-leader-elect "${mock_cloud_flags[@]}"
+else
+    echo_port=$(free_port)
+    start echo "$bin/proxy-operator" echo --listen "127.0.0.1:$echo_port" --self-signed-dir "$dir/echo"
+    wait_until 20 "the start of the echo target" test -s "$dir/echo/echo.key"
+    start_operator --no-leader-elect --allow-proxy-cidrs 127.0.0.0/8 --echo-url "https://127.0.0.1:$echo_port/" \
+        --echo-key-file "$dir/echo/echo.key" --probe-ca-file "$dir/echo/ca.crt"
+fi
 start_lease_apiserver
 kubectl create namespace crawlers
 kubectl create serviceaccount crawler -n crawlers

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates lists read fleet forwarder ordinary hostile-site rate-limit replicas fallback failures simulation comparison logins known-blocks control-plane
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates lists read fleet forwarder ordinary hostile-site rate-limit replicas fallback failures simulation comparison logins known-blocks control-plane plugin
 
 # Sort the benchmarks by how they run. Those in_python are Python modules. Those of_image are Rust programs that measure
 # the programs of our image. Those in_rust are release builds in the packages of the API server.
@@ -14,7 +14,7 @@ targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
         creates) needs_image=true ;;
-        ordinary | hostile-site | rate-limit | replicas | fallback | failures | simulation | comparison | logins | known-blocks | control-plane)
+        ordinary | hostile-site | rate-limit | replicas | fallback | failures | simulation | comparison | logins | known-blocks | control-plane | plugin)
             in_python+=("$bench")
             continue
             ;;
@@ -25,7 +25,7 @@ for bench; do
             ;;
         crawl | read) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, lists, read, fleet, forwarder, soak, ordinary, hostile-site, rate-limit, replicas, fallback, failures, simulation, comparison, logins, known-blocks and control-plane" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, lists, read, fleet, forwarder, soak, ordinary, hostile-site, rate-limit, replicas, fallback, failures, simulation, comparison, logins, known-blocks, control-plane and plugin" >&2
             exit 2
             ;;
     esac
@@ -80,6 +80,9 @@ for bench in "${in_python[@]}"; do
         programs=${BENCH_PROGRAMS:-${CARGO_TARGET_DIR:-target}/bench/programs}
         [ -n "${BENCH_PROGRAMS:-}" ] || install_control_plane_programs "$programs"
         BENCH_PROGRAMS=$programs "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m "crawls.${bench//-/_}"
+        continue
+    elif [ "$bench" = plugin ]; then
+        LOCAL_SYSTEM_CLOUD=1 "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m crawls.plugin
         continue
     elif [ "$bench" = failures ]; then
         # It starts its systems itself, because it may need a second one for the last release.
