@@ -81,12 +81,17 @@ impl<K: UsageKind> ReadStrategy<K> for UsageStrategy {
             let is_wanted = |leasing: &str, owner: &str| is_asked_for::<K>(ctx, leasing, owner);
             for (mut crawl, failures) in self.0.allocator.activity(&is_wanted) {
                 let shown_in = K::shown_in(&crawl.namespace, &crawl.pool_namespace).to_owned();
-                // A failure quotes what a crawler has got, which is not for other namespaces.
-                if shown_in == crawl.namespace {
-                    let reported = |last| reported_failure(&last, &*ctx.clock);
-                    crawl.proxy_failure = failures.of_proxy.map(reported);
-                    crawl.host_failure = failures.of_host.map(reported);
-                }
+                let is_own = shown_in == crawl.namespace;
+                let reported = |last| {
+                    let failure = reported_failure(&last, &*ctx.clock);
+                    if is_own {
+                        failure
+                    } else {
+                        failure.without_details()
+                    }
+                };
+                crawl.proxy_failure = failures.of_proxy.map(reported);
+                crawl.host_failure = failures.of_host.map(reported);
                 let status = days.entry((shown_in, today)).or_default();
                 status.activity.get_or_insert_default().push(crawl);
             }

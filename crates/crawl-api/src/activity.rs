@@ -23,6 +23,9 @@ pub struct SiteActivity {
     /// The name of their pool. It is missing for proxies without a pool.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
+    /// The selector within that pool, if all its leases have the same one. The numbers of proxies then count only those that match.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selector: Option<String>,
     /// Responses that were no refusal, as the mean of the last minute. A lease is assumed to keep its speed until its next
     /// count is due.
     pub pages_per_second: Rate,
@@ -55,13 +58,16 @@ pub struct SiteActivity {
     pub working_proxies: i32,
     /// Those of them that the site has banned, and that have not worked since.
     pub banned_proxies: i32,
+    /// True if the busiest host of the site refuses every exit that these crawlers try.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_all_exits: bool,
     /// The limits of the site that apply to these leases, whichever namespace has set them.
     pub limits: RateLimits,
     /// The limit that holds them back now. It is missing if they send less than they may.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limited_by: Option<RateLimit>,
-    /// The last failure of a proxy in the last ten minutes. It is missing if a page has come since. Only the namespace of the leases
-    /// sees it.
+    /// The last failure of a proxy in the last ten minutes. It is missing if a page has come since. Other namespaces see only the
+    /// status of its answer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy_failure: Option<ReportedFailure>,
     /// The same for a host of the site.

@@ -222,6 +222,29 @@ pub struct ReportedFailure {
     pub time: Option<Time>,
 }
 
+impl ReportedFailure {
+    /// The status with which the site has answered. The Python client reports that as `status 403`, and the forwarder
+    /// as `the site answers 403`.
+    pub fn status(&self) -> Option<u16> {
+        let rest = self.answer.trim_start_matches("status ");
+        let rest = rest.trim_start_matches("the site answers ");
+        rest.get(..3)?.parse().ok()
+    }
+
+    /// The failure as other namespaces may see it: without the name of the host, and without any text that a crawler has got.
+    #[must_use]
+    pub fn without_details(self) -> Self {
+        Self {
+            host: crate::target::domain_of(&self.host).to_owned(),
+            answer: self.status().map_or_else(
+                || "see the crawler's log".to_owned(),
+                |status| format!("status {status}"),
+            ),
+            ..self
+        }
+    }
+}
+
 /// Who is at fault for a [`Failure`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
 #[non_exhaustive]

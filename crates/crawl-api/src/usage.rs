@@ -12,6 +12,7 @@ use jiff::tz::Offset;
 use jiff::{Timestamp, ToSpan};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::CustomResource;
+use kube::core::Selector;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -123,6 +124,9 @@ pub struct PoolLease {
     /// The pool of its proxy, or the one that it waits for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
+    /// The labels that its proxy must have, as kubectl takes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selector: Option<String>,
     /// The registrable domain that it is for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
@@ -159,6 +163,10 @@ impl From<ProxyLease> for PoolLease {
             phase: status.phase,
             pool_namespace: named_namespace.unwrap_or_else(|| namespace.clone()),
             pool: status.pool.filter(|name| !name.is_empty()).or(named_pool),
+            selector: (lease.spec.selector)
+                .and_then(|selector| Selector::try_from(selector).ok())
+                .map(|selector| selector.to_string())
+                .filter(|text| !text.is_empty()),
             site: lease
                 .spec
                 .target

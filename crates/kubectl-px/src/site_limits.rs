@@ -155,7 +155,8 @@ impl SiteLimits {
 
     /// The remedy for proxies that other leases use, or `None` if more proxies are the right one.
     fn remedy_for_proxies_in_use(&self, reason: Reason) -> Option<&'static str> {
-        if self.free > 0 {
+        // The free proxies may lie outside the selector of the crawl.
+        if self.free > 0 && self.summaries.iter().all(|it| it.selector.is_none()) {
             return Some("This needs no remedy while other proxies are free");
         }
         let has_limit_for_all_exits = self

@@ -234,7 +234,7 @@ mod tests {
         let evidence = Sources::new(&usage, &[], &sites, NOW).evidence(&Crawl {
             namespace: "n",
             site: "example.com".to_owned(),
-            pool_namespace: "fleet",
+            pool_namespace: activity["poolNamespace"].as_str().unwrap_or("fleet"),
             pool: Some("eu"),
         });
         let limits = SiteLimits::new(
@@ -287,11 +287,14 @@ mod tests {
     fn a_ban_without_a_cooldown_leads_to_the_command_that_names_the_proxy() {
         let banned = json!({"bannedProxies": 1});
         let text = answer(&json!({"free": 20}), &banned, &Value::Null);
-        let command = "kubectl px top --pool fleet/eu --site example.com --by exit\n";
         assert!(
-            text.contains("no cooldown") && text.ends_with(command),
-            "{text}"
+            text.ends_with("no cooldown.\n"),
+            "a team may not run it: {text}"
         );
+        let in_own_pool = json!({"bannedProxies": 1, "poolNamespace": "n"});
+        let text = answer(&json!({"free": 20}), &in_own_pool, &Value::Null);
+        let command = "kubectl px top --pool n/eu --site example.com --by exit\n";
+        assert!(text.ends_with(command), "{text}");
         let text = answer(&full("InCooldown", json!({})), &banned, &Value::Null);
         assert!(!text.contains("no cooldown"), "{text}");
     }

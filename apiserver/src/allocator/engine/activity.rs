@@ -49,6 +49,8 @@ pub(crate) struct LastFailures {
 struct CrawlFacts {
     /// The uids of the leases that have a proxy.
     leases: Vec<Arc<str>>,
+    /// The different selectors of these and of the wanted leases, as JSON.
+    selectors: BTreeSet<Option<Arc<str>>>,
     last_batches: Vec<Batch>,
     /// A lease that waits or was denied.
     wanted: Option<Arc<LeaseRequest>>,
@@ -133,6 +135,7 @@ impl State {
                 let site = lease.target.as_ref();
                 change(&lease.key.namespace, site, pool_of(info), &|facts| {
                     facts.leases.push(Arc::clone(uid));
+                    facts.selectors.insert(lease.selector.clone());
                     let last = self.recent_requests.last_batches.get(uid);
                     facts.last_batches.extend(last.copied().flatten());
                 });
@@ -151,6 +154,8 @@ impl State {
                 pool,
                 &|facts| {
                     facts.wanted = Some(Arc::clone(request));
+                    let selector = request.selector.as_ref().and_then(|it| it.to_show());
+                    facts.selectors.insert(selector);
                 },
             );
         }
@@ -396,6 +401,7 @@ pub(crate) fn list(
                 leases: number(facts.leases.len()),
                 limits,
                 limited_by,
+                refuses_all_exits: state.sites.is_closed_to(&site, &namespace, now),
                 ..SiteActivity::default()
             };
             if let Candidates::Pool(pool) = &pool {
@@ -406,7 +412,16 @@ pub(crate) fn list(
             if let Some(request) = &wanted {
                 shown.wait_reason = state.wait_reason(request).map(Into::into);
             }
-            let candidates = wanted.map_or_else(|| pool.clone(), |it| it.selected());
+            let mut candidates = wanted.map_or_else(|| pool.clone(), |it| it.selected());
+            if let (Candidates::Pool(pool), [Some(selector)]) =
+                (&pool, &Vec::from_iter(facts.selectors)[..])
+            {
+                candidates = Candidates::Selected {
+                    pool: pool.clone(),
+                    selector: Arc::clone(selector),
+                };
+                shown.selector = candidates.selector().map(|it| it.to_string());
+            }
             let exits = exits_by_pool
                 .entry((Arc::clone(&namespace), candidates))
                 .or_insert_with_key(|(namespace, pool)| PoolExits::read(state, namespace, pool));

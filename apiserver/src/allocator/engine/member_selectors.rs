@@ -28,6 +28,12 @@ impl State {
         new_members.map_or(Prospect::Unknown, |it| it.prospect(selector, members))
     }
 
+    /// Whether no member matches the selector of a lease, and no new one would.
+    pub(crate) fn matches_no_member(&mut self, request: &LeaseRequest) -> bool {
+        self.prospect(request) == Prospect::NoMatch
+            && self.proxies.size_of(&request.selected()) == 0
+    }
+
     /// The proxies that a denial or a review is about. Members outside the selector are among them
     /// only if they are the cause: the session requires one of them, or no member will ever match.
     pub(super) fn explained_candidates(&mut self, request: &LeaseRequest) -> Vec<ProxyId> {

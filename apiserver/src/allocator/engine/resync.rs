@@ -221,6 +221,7 @@ impl State {
             session,
             keeps_pace,
             crawl,
+            selector,
             share_of_ceiling,
             shown_disposition,
         } = stored;
@@ -241,6 +242,7 @@ impl State {
             session,
             keeps_pace,
             crawl,
+            selector,
             share_of_ceiling,
             shown_disposition,
         };

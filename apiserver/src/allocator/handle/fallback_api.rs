@@ -46,6 +46,12 @@ impl Allocator {
         self.0.update(|state| state.can_ever_serve(&request, pool))
     }
 
+    /// Whether no member of its pool matches the selector of a lease, and no new one would.
+    pub(crate) fn matches_no_member(&self, constraints: &LeaseConstraints) -> bool {
+        let request = LeaseRequest::of(constraints);
+        self.0.update(|state| state.matches_no_member(&request))
+    }
+
     /// Whether a pool is closed or on trial for a site. `is_plain` says that the asking client sees only tunnels and
     /// no responses, so that its tunnels count as a passed trial.
     pub(crate) fn is_refused(&self, site: &SiteKey, pool: &PoolKey, is_plain: bool) -> bool {

@@ -64,6 +64,8 @@ pub struct StoredLease {
     pub session: Option<Arc<SessionKey>>,
     pub keeps_pace: bool,
     pub crawl: Option<Arc<CrawlKey>>,
+    /// Its selector within its pool as JSON, only for display.
+    pub selector: Option<Arc<str>>,
     pub share_of_ceiling: Option<Rate>,
     /// The disposition that its conditions were written for.
     pub shown_disposition: LeaseDisposition,
@@ -107,6 +109,8 @@ pub struct TrackedLease {
     pub session: Option<Arc<SessionKey>>,
     pub keeps_pace: bool,
     pub crawl: Option<Arc<CrawlKey>>,
+    /// Its selector within its pool as JSON, only for display.
+    pub selector: Option<Arc<str>>,
     /// Its share of the site's ceiling, as its object had it when it was last read from the store.
     pub share_of_ceiling: Option<Rate>,
     /// The disposition that the conditions of its object were written for.
@@ -139,6 +143,7 @@ impl NewLease {
             session: request.session_key(),
             keeps_pace: self.keeps_pace,
             crawl: request.crawl.clone(),
+            selector: request.selector.as_ref().and_then(|it| it.to_show()),
             share_of_ceiling: None,
             shown_disposition: LeaseDisposition::Keep,
         }

@@ -10,6 +10,8 @@ use crawl_api::names::LABELS_EXIT;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kube::core::{Selector, SelectorExt};
 
+const MAX_SHOWN_BYTES: usize = 256;
+
 /// A selector in two parts, because a member gets its labels from two places.
 #[derive(Debug)]
 pub struct MemberSelector {
@@ -46,6 +48,12 @@ impl MemberSelector {
         let json = serde_json::to_string(selector).map_err(|error| error.to_string())?;
         let json = json.into();
         Ok(Some(Arc::new(Self { json, own, exit })))
+    }
+
+    /// The selector as JSON, for a lease to keep while it has a proxy. That is only for display, so a
+    /// long one is not worth its memory.
+    pub(crate) fn to_show(&self) -> Option<Arc<str>> {
+        (self.json.len() <= MAX_SHOWN_BYTES).then(|| Arc::clone(&self.json))
     }
 
     pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {

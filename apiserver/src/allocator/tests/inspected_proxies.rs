@@ -65,6 +65,7 @@ fn occupy(simulation: &Simulation, proxy_uid: &Arc<str>) {
         session: None,
         keeps_pace: false,
         crawl: None,
+        selector: None,
         share_of_ceiling: None,
         shown_disposition: LeaseDisposition::Keep,
     });

@@ -558,6 +558,7 @@ impl Simulation {
             request: None,
             session: row.session.clone(),
             crawl: row.crawl.clone(),
+            selector: None,
             share_of_ceiling: None,
             keeps_pace: false,
             shown_disposition: LeaseDisposition::Keep,

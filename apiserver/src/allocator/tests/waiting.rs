@@ -208,6 +208,7 @@ fn stored(key: &LeaseKey, state: StoredState) -> StoredLease {
         session: None,
         keeps_pace: false,
         crawl: None,
+        selector: None,
         share_of_ceiling: None,
         shown_disposition: LeaseDisposition::Keep,
     }

@@ -134,6 +134,14 @@ pub fn constraints(namespace: &str, spec: &ProxyLeaseSpec) -> Result<LeaseConstr
     })
 }
 
+/// The selector of a lease within its pool, for display.
+pub(crate) fn shown_selector(spec: &ProxyLeaseSpec) -> Option<Arc<str>> {
+    spec.pool_ref.as_ref()?;
+    MemberSelector::parse(spec.selector.as_ref()?)
+        .ok()??
+        .to_show()
+}
+
 /// A field in which two specs differ.
 pub struct ChangedField {
     pub path: &'static str,

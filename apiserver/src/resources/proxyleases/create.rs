@@ -140,6 +140,15 @@ impl LeaseStrategy {
                 },
                 GrantOutcome::Waits(extras) => {
                     self.allocator.remove_denied(attempt, constraints);
+                    if let Some(selector) = &constraints.selector
+                        && self.allocator.matches_no_member(constraints)
+                    {
+                        ctx.warn(format!(
+                            "no proxy {} matches the selector {selector}, so this lease waits until one gets these \
+                             labels: kubectl px pool list shows those that they have",
+                            constraints.candidates
+                        ));
+                    }
                     status::set_pending(&mut lease, holder, ctx.now);
                     (extras, None)
                 },

@@ -71,6 +71,7 @@ async fn the_owner_sees_what_a_team_does_in_its_pools_and_nothing_else() {
     );
     assert!(of_team.to_string().contains("a private answer"));
     assert!(!of_owner.to_string().contains("a private answer"));
+    assert_eq!(of_owner["activity"][0]["hostFailure"]["host"], SITE);
 
     let now = status_of(&server, "owner/poolusages/now").await;
     let holder = json!({"username": "crawler"});
@@ -184,12 +185,18 @@ async fn free_slots_are_counted_by_label_and_nothing_else_is_shown() {
         }
         server.context.allocator.observe_proxy(proxy);
     }
-    let spec = json!({"poolRef": {"name": "eu"}, "selector": {"geo": "de"}});
+    let spec = json!({"poolRef": {"name": "eu"}, "selector": {"geo": "de"}, "target": SITE});
     assert_eq!(server.create(&CRAWLER, &lease("a", &spec)).await.0, 201);
     let label = |value, free| json!({"key": "geo", "value": value, "freeSlots": free});
     assert_eq!(
         status_of(&server, "crawlers/leasablepools/crawlers.eu").await,
         json!({"freeSlots": 5, "labels": [label("de", 2), label("fr", 3), label("us", 0)]})
+    );
+    // The crawl has only the proxy that its selector matches.
+    let crawl = json!([crawl_of_team(&server).await]);
+    assert_eq!(
+        fields(&crawl, &["selector", "proxies", "workingProxies"]),
+        json!([["geo=de", 1, 1]])
     );
 }
 

@@ -2,6 +2,7 @@
 //! operator's leader and admin endpoint. [`fleet_survey`] adds the proxies and pools.
 
 mod autoscalers;
+mod crawls;
 mod fleet_survey;
 mod opening;
 
@@ -34,6 +35,9 @@ pub(crate) async fn check(
     let (mut findings, can_lease) = Box::pin(check_servers(session, operator_namespace)).await;
     let fleet = examine_fleet(session, all_namespaces, operator_namespace, can_lease);
     findings.extend(Box::pin(fleet).await?);
+    if can_lease {
+        findings.extend(Box::pin(crawls::check_crawls(session, all_namespaces)).await);
+    }
     findings.extend(check_operator(session, operator_namespace, operator_url).await);
     Ok(findings)
 }

@@ -20,7 +20,7 @@ use crate::session::{KubeFlags, Session};
 use crate::table::render_table;
 use crate::terminal::{exit_code, print, print_to_stderr};
 
-const COLUMNS: [&str; 9] = [
+const COLUMNS: [&str; 10] = [
     "NAMESPACE",
     "NAME",
     "PHASE",
@@ -30,6 +30,7 @@ const COLUMNS: [&str; 9] = [
     "EXIT-IP",
     "EXPIRES",
     "HOLDER",
+    "SELECTOR",
 ];
 
 #[derive(Debug, clap::Args)]
@@ -252,13 +253,14 @@ fn owner_of<'a>(pool: Option<&'a PoolRef>, session: &'a Session) -> &'a str {
 }
 
 fn render(leases: Vec<PoolLease>, with_namespace: bool) -> String {
-    // The namespace is the first column.
-    let skipped_columns = usize::from(!with_namespace);
-    let header: Vec<_> = COLUMNS.into_iter().skip(skipped_columns).collect();
+    // The namespace is the first column, and the selector the last.
+    let skipped = usize::from(!with_namespace);
+    let has_selector = leases.iter().any(|lease| lease.selector.is_some());
+    let shown = COLUMNS.len() - usize::from(!has_selector);
+    let header: Vec<_> = COLUMNS.into_iter().take(shown).skip(skipped).collect();
     let row = |lease| {
-        cells(lease)
-            .into_iter()
-            .skip(skipped_columns)
+        let cells = cells(lease).into_iter().take(shown).skip(skipped);
+        cells
             .map(|cell| cell.unwrap_or_else(|| "<none>".to_owned()))
             .collect()
     };
@@ -287,6 +289,7 @@ fn cells(lease: PoolLease) -> [Option<String>; COLUMNS.len()] {
             .or_else(|| Some(format!("via:{}", lease.proxy_host?))),
         lease.expires_at.map(|time| time.0.to_string()),
         lease.holder.map(|holder| holder.username),
+        lease.selector,
     ]
 }
 

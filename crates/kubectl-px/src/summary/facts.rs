@@ -21,6 +21,11 @@ impl Evidence<'_> {
     /// Returns the further sentences. They leave out the failure that the verdict for `state` already quotes.
     pub(super) fn facts(&self, state: State) -> Vec<String> {
         let mut facts = Vec::new();
+        if let Some(selector) = &self.activity.selector {
+            facts.push(format!(
+                "The crawl selects {selector}, so only such proxies count and help."
+            ));
+        }
         if state != State::ProxiesFail
             && let Some(failure) = &self.activity.proxy_failure
         {

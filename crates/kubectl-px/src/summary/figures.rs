@@ -19,6 +19,8 @@ impl Evidence<'_> {
             site: activity.site.clone(),
             pool_namespace: Some(activity.pool_namespace.clone()).filter(|name| !name.is_empty()),
             pool: activity.pool.clone(),
+            selector: activity.selector.clone(),
+            is_seen_by_owner: self.is_seen_by_owner(),
             state,
             title: state.title(),
             level: self.severity(state),
@@ -81,6 +83,10 @@ impl Evidence<'_> {
             },
             banned: activity.banned_proxies,
         })
+    }
+
+    pub(super) fn is_seen_by_owner(&self) -> bool {
+        self.read_in == self.activity.pool_namespace
     }
 
     /// The share of these requests among all. It is `None` without requests.

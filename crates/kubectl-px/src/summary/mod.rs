@@ -59,6 +59,8 @@ pub(crate) struct SiteSummary {
     pub(crate) site: String,
     pub(crate) pool_namespace: Option<String>,
     pub(crate) pool: Option<String>,
+    /// The selector of all its leases. `exits` then counts only the proxies that match.
+    pub(crate) selector: Option<String>,
     pub(crate) state: State,
     pub(crate) title: &'static str,
     pub(crate) level: Severity,
@@ -85,6 +87,9 @@ pub(crate) struct SiteSummary {
     pub(crate) cost_today: Option<f64>,
     /// Further sentences about ceilings, hosts, pools and failures.
     pub(crate) facts: Vec<String>,
+    /// Whether its user reads it in the namespace of its pool, and may thus see the proxies.
+    #[serde(skip)]
+    pub(crate) is_seen_by_owner: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

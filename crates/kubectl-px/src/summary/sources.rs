@@ -35,7 +35,7 @@ pub(crate) struct Crawl<'a> {
 
 /// The objects from which summaries are made.
 pub(crate) struct Sources<'a> {
-    /// The activity of each crawl, and the namespace in which it was read.
+    /// The activity of each crawl, and the namespace in which it was first read.
     activity: BTreeMap<Crawl<'a>, (&'a SiteActivity, &'a str)>,
     /// By namespace and site.
     proxy_sites: BTreeMap<(&'a str, String), &'a ProxySite>,
@@ -68,7 +68,7 @@ impl<'a> Sources<'a> {
             total_cost: Money::default(),
             now,
         };
-        // A ProxyUsage comes last, because it also has the failures of a crawl.
+        // A ProxyUsage comes last, because it also has the details of a crawl's failures.
         let of_owners = owned.iter().map(|it| (&it.metadata, &it.status));
         for (metadata, status) in
             of_owners.chain(leased.iter().map(|it| (&it.metadata, &it.status)))
@@ -102,7 +102,8 @@ impl<'a> Sources<'a> {
                 pool: activity.pool.as_deref(),
             };
             self.measured_sites.extend(crawl.proxy_sites());
-            self.activity.insert(crawl, (activity, read_in));
+            let entry = self.activity.entry(crawl).or_insert((activity, read_in));
+            entry.0 = activity;
         }
     }
 

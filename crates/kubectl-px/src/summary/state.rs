@@ -270,9 +270,10 @@ impl Evidence<'_> {
                     .host
                     .is_none_or(|host| target::may_concern(&status.name, host))
         };
-        let busiest = self
-            .own_status
-            .and_then(|status| status.hosts.iter().find(is_relevant));
+        let Some(status) = self.own_status else {
+            return self.activity.refuses_all_exits;
+        };
+        let busiest = status.hosts.iter().find(is_relevant);
         busiest.is_some_and(|host| host.refuses_all_exits_since.is_some())
     }
 
@@ -302,14 +303,7 @@ fn are_few(requests: Rate) -> bool {
     requests.0 * 60.0 < FEW_REQUESTS
 }
 
-/// Whether the site has answered with a status that is no server error. The Python client reports
-/// that as `status 403`, and the forwarder as `the site answers 403`.
+/// Whether the site has answered with a status that is no server error.
 fn is_refusal(failure: &ReportedFailure) -> bool {
-    let status = failure
-        .answer
-        .trim_start_matches("status ")
-        .trim_start_matches("the site answers ")
-        .get(..3)
-        .and_then(|digits| digits.parse::<u16>().ok());
-    status.is_some_and(|status| (200..500).contains(&status))
+    (failure.status()).is_some_and(|status| (200..500).contains(&status))
 }

@@ -122,10 +122,11 @@ impl Evidence<'_> {
         if matches!(state, State::ProxiesFail | State::NoProxy) && leases_wait {
             return Some(pool.doctor_command());
         }
-        if matches!(
+        let is_about_exits = matches!(
             state,
             State::MostlyBanned | State::ManyErrors | State::ManyRefusals
-        ) {
+        );
+        if is_about_exits && self.is_seen_by_owner() {
             let top = pool.command("top")?;
             let site = shell::word(&activity.site);
             return Some(format!("{top} --site {site} --by exit"));

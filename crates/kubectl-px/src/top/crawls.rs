@@ -92,11 +92,13 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, namespace: Option<&
         Column::data_only("verdict"),
         Column::new("4XX", "errorPagesPercent").in_table_if(has_4xx),
         Column::new("POOL", "pool").in_table_if(pools.len() > 1),
+        Column::new("SELECTOR", "selector")
+            .in_table_if(crawls.iter().any(|it| it.selector.is_some())),
     ];
     let rows = crawls.iter().map(cells).collect();
     let mut text = Sheet { columns, rows }.render(format);
     if format == Format::Table {
-        text.push_str(&render_verdicts(crawls));
+        text.push_str(&render_verdicts(crawls, with_namespace));
     }
     text
 }
@@ -127,6 +129,7 @@ fn cells(crawl: &SiteSummary) -> Vec<Cell> {
             json!(crawl.error_pages_percent),
         ),
         cell(pool_name(crawl), json!(pool_name(crawl))),
+        cell(crawl.selector.clone(), json!(crawl.selector)),
     ]
 }
 
@@ -140,13 +143,16 @@ fn pool_name(crawl: &SiteSummary) -> Option<String> {
 
 /// An empty line and the verdicts of the crawls that are worse than healthy, or nothing if there
 /// are no such crawls.
-fn render_verdicts(crawls: &[SiteSummary]) -> String {
+fn render_verdicts(crawls: &[SiteSummary], with_namespace: bool) -> String {
     // States are ordered from the worst to the best.
     let verdicts: Vec<_> = crawls
         .iter()
         .filter(|crawl| crawl.state < State::Healthy)
         .take(MAX_SHOWN)
-        .map(|crawl| crawl.verdict.as_str())
+        .map(|crawl| {
+            let namespace = with_namespace.then(|| format!("{}: ", crawl.namespace));
+            namespace.unwrap_or_default() + &crawl.verdict
+        })
         .collect();
     if verdicts.is_empty() {
         return String::new();

@@ -65,9 +65,11 @@ impl Top {
                 "No requests{to_site} were reported in the last hour for proxies in {namespace} namespace. {DAILY_HINT}"
             ));
         } else if self.output == Format::Table {
-            print_to_stderr(
-                "These are the sums of the last hour, or since lease-apiserver's start. --since 1d shows those of today, with their cost.",
-            );
+            print_to_stderr(&format!(
+                "These are the sums of the last hour for the proxies in namespace {}, or since lease-apiserver's start. \
+                 --since 1d shows those of today with their cost, also in pools of other namespaces.",
+                session.namespace
+            ));
         }
         Ok((sheet(&self.by, &metrics), session))
     }

@@ -222,11 +222,14 @@ fn explain_bans_without_cooldown(
     let top = Scope::group_of(namespace, summary.pool.as_deref())
         .command("top")
         .unwrap_or_else(|| format!("kubectl px top -n {}", shell::word(namespace)));
-    Some(format!(
-        "A proxy counts as banned until it works again, and can be leased while it has no cooldown.\n  \
-         To see which proxies the site refuses: {top} --site {} --by exit\n",
-        shell::word(&summary.site)
-    ))
+    let mut text = "A proxy counts as banned until it works again, and can be leased while it has no cooldown.\n".to_owned();
+    if summary.is_seen_by_owner {
+        let site = shell::word(&summary.site);
+        text.extend([format!(
+            "  To see which proxies the site refuses: {top} --site {site} --by exit\n"
+        )]);
+    }
+    Some(text)
 }
 
 /// Everything above the table. It begins with the answer.
@@ -244,7 +247,15 @@ pub(super) fn render(
     let access = explain_access(status, question).unwrap_or_default();
     let summaries = &limits.summaries;
     let Some(worst) = summaries.first() else {
-        return access + &reasons + &notes;
+        let hint = "That is for a lease without a site. To learn of bans, limits and slow crawls, add --site HOST.\n";
+        return access
+            + &reasons
+            + &notes
+            + if question.site.is_none() && status.free > 0 {
+                hint
+            } else {
+                ""
+            };
     };
     let with_namespace = summaries
         .iter()

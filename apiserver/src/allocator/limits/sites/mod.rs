@@ -202,6 +202,13 @@ impl Sites {
             .unwrap_or_default()
     }
 
+    /// Whether the busiest host of a site refuses every exit of a namespace.
+    pub(crate) fn is_closed_to(&self, domain: &str, namespace: &str, now: f64) -> bool {
+        let scope = self.site(domain).and_then(|it| it.scopes.get(namespace));
+        let hosts = scope.map(|it| it.host_states(now)).unwrap_or_default();
+        hosts.first().is_some_and(|it| it.closed_since.is_some())
+    }
+
     /// The domains that are blocked or have a ceiling for leases of `namespace` on proxies of `proxy_namespace`.
     pub(crate) fn limited(&self, namespace: &str, proxy_namespace: &str) -> Vec<String> {
         let limited = self.limited_sites().filter(|(_, site)| {

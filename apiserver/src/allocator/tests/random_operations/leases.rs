@@ -356,6 +356,7 @@ pub(super) fn stored_as_waiting(lease: &Lease, wait: Duration) -> StoredLease {
         session: lease.constraints.session_key(),
         keeps_pace: false,
         crawl: None,
+        selector: None,
         share_of_ceiling: None,
         shown_disposition: LeaseDisposition::Keep,
     }

@@ -93,6 +93,7 @@ pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
         session,
         keeps_pace: fields::keeps_pace(&lease.spec),
         crawl: fields::crawl(namespace, &lease.spec),
+        selector: fields::shown_selector(&lease.spec),
         share_of_ceiling: status.and_then(|status| status.share_of_ceiling),
         shown_disposition,
     }
