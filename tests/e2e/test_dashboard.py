@@ -355,7 +355,7 @@ def test_the_owner_sees_the_machines_and_their_cost(page: Page, owner: list[str]
             page.goto(served.url)
             # Two machines at 1.25 an hour cost 60.00 a day. The machines of the pool eu have no price.
             machine_cost = page.get_by_role("group", name="Machine cost a day")
-            expect(machine_cost).to_contain_text(adjacent("60.00", "some machines have no"))
+            expect(machine_cost).to_contain_text(adjacent("60.00", "some machines of the pools have no"))
             # Any amount may follow the title, because earlier tests may have paid for a little traffic.
             traffic_cost = page.get_by_role("group", name="Traffic cost today")
             expect(traffic_cost).to_contain_text(re.compile(adjacent("today", r"\d+\.\d\d")))

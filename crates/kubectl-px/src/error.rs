@@ -99,6 +99,18 @@ impl Error {
         self.with_hint(hint)
     }
 
+    /// Points to `-n` if RBAC has refused a request in the namespace `implied`, which the user has not named.
+    pub(crate) fn explain_namespace(self, implied: Option<&str>) -> Self {
+        let (Self::Request(kube::Error::Api(status)), Some(namespace)) = (&self, implied) else {
+            return self;
+        };
+        let place = format!("in the namespace {namespace:?}");
+        let hint = (self.is_forbidden() && status.message.contains(&place)).then(|| {
+            format!("Namespace {namespace} is that of your kubeconfig, and -n names another.")
+        });
+        self.with_hint(hint)
+    }
+
     fn has_code(&self, code: u16) -> bool {
         matches!(self, Self::Request(kube::Error::Api(status)) if status.code == code)
     }
@@ -284,6 +296,17 @@ mod tests {
                      handle the request (post proxyleases.example.com){more}"
                 )
             );
+        }
+    }
+
+    #[test]
+    fn only_a_refusal_in_the_namespace_of_the_kubeconfig_points_to_the_flag() {
+        let message = "User \"jane\" cannot list resource \"proxies\" in the namespace \"a\"";
+        for (implied, has_hint) in [(Some("a"), true), (Some("b"), false), (None, false)] {
+            let status = Status::failure(message, "Forbidden").with_code(403);
+            let error = Error::Request(kube::Error::Api(status.boxed())).explain_namespace(implied);
+            assert!(error.is_forbidden());
+            assert_eq!(error.to_string().contains("-n names another"), has_hint);
         }
     }
 

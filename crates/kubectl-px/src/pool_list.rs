@@ -40,12 +40,6 @@ impl ListPools {
     async fn show(&self) -> Result<(), Error> {
         let session = self.kube.session().await?;
         let listed = session.list::<LeasablePool>(&ListParams::default()).await;
-        let hint =
-            "Name the namespace of your crawlers with -n. You need the role crawl-leaser there.";
-        let listed = listed.map_err(|error| {
-            let hint = error.is_forbidden().then(|| hint.to_owned());
-            error.with_hint(hint)
-        });
         let pools = listed?.skip_unreadable();
         session.require_namespace().await?;
         if pools.is_empty() {

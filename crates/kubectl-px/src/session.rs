@@ -124,6 +124,8 @@ pub(crate) struct Session {
     /// A client that does not retry by itself.
     pub(crate) client: Client,
     pub(crate) namespace: String,
+    /// The namespace of the kubeconfig, unless `--namespace` is set.
+    pub(crate) implied_namespace: Option<String>,
     /// Host of the API server, without port.
     pub(crate) server_host: Option<String>,
     /// Host and port of the API server, for messages.
@@ -289,7 +291,9 @@ impl Session {
                 "the server doesn't have the kinds of {group} (kubectl apply -f config/crd)"
             ));
         }
-        Error::Request(error).in_request(&self.server, verb, resource)
+        Error::Request(error)
+            .in_request(&self.server, verb, resource)
+            .explain_namespace(self.implied_namespace.as_deref())
     }
 }
 
@@ -333,6 +337,7 @@ impl KubeFlags {
         });
         let namespace = self.namespace.clone();
         Ok(Session {
+            implied_namespace: (!self.has_namespace()).then(|| config.default_namespace.clone()),
             namespace: namespace.unwrap_or_else(|| config.default_namespace.clone()),
             server_host: config.cluster_url.host().map(|host| {
                 host.trim_start_matches('[')

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crawl_api::autoscale::AUTOSCALE_GROUP;
 use crawl_api::autoscale::auto_scaler::{AutoScaler, AutoScalerSpec, Boost};
 use crawl_api::conditions::api_time;
-use kube::api::Patch;
+use kube::api::{ListParams, Patch};
 use kube::{Api, ResourceExt};
 use runtime_kit::{Clock, SystemClock};
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use self::import::Import;
 use crate::duration::parse_timeout;
 use crate::error::Error;
-use crate::session::{AUTOSCALERS, KubeFlags, patch_params};
+use crate::session::{AUTOSCALERS, KubeFlags, Session, patch_params};
 use crate::terminal::{exit_code, print};
 
 const WHY_EXAMPLES: &str = "\
@@ -65,6 +65,8 @@ Examples:
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum AutoscalerCommand {
     /// Tell why a workload has its number of replicas.
+    ///
+    /// You can also name the pool or the workload, if only one AutoScaler scales it.
     #[command(after_help = WHY_EXAMPLES)]
     Why(Box<Selected>),
     /// Keep the replicas as they are.
@@ -136,7 +138,13 @@ impl AutoscalerCommand {
 impl Selected {
     async fn explain(&self) -> Result<(), Error> {
         let session = self.kube.session().await?;
-        let scaler = session.get(&self.name).await?;
+        let scaler = match session.get(&self.name).await {
+            Err(error) if error.is_object_missing() => {
+                let of_target = Box::pin(only_scaler_of(&session, &self.name)).await;
+                of_target.ok_or(error)?
+            },
+            scaler => scaler?,
+        };
         let pending = Box::pin(waiting_leases::list(&session, &scaler)).await;
         print(&why::render(&scaler, &pending, SystemClock::new().now()))
     }
@@ -183,6 +191,14 @@ impl BoostFlags {
         };
         self.selected.change(&spec, unchanged, describe_boost).await
     }
+}
+
+/// The AutoScaler whose target has this name, if the session's namespace has exactly one.
+async fn only_scaler_of(session: &Session, target: &str) -> Option<AutoScaler> {
+    let listed = session.list::<AutoScaler>(&ListParams::default()).await;
+    let mut scalers = listed.ok()?.readable;
+    scalers.retain(|scaler| scaler.spec.target_ref.name == target);
+    scalers.pop().filter(|_| scalers.is_empty())
 }
 
 /// The name that kubectl prints.

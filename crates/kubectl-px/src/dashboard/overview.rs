@@ -89,6 +89,8 @@ impl<'a> Overview<'a> {
                     "isUnchecked": note.is_unchecked(),
                 })
             });
+        let proxies = snapshot.proxies.objects.iter();
+        let without_pool = proxies.filter(|proxy| proxy.is_managed() && proxy.pool().is_none());
         let endpoints = snapshot.endpoints.objects.iter();
         let mut slots = endpoints.filter_map(|endpoint| endpoint.status.as_ref());
         json!({
@@ -100,6 +102,7 @@ impl<'a> Overview<'a> {
             "total": self.summaries.total,
             "sites": sites::rows(snapshot, &self.summaries.sites, &self.pools_at_sites),
             "pools": self.pools,
+            "machinesWithoutPool": without_pool.count(),
             "waiters": self.waiters,
             "hasProxies": self.proxies > 0,
             "hasActiveLeases": slots.any(|slots| slots.active > 0),

@@ -4,11 +4,11 @@
 //! cooldowns without a crawl.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions::REASON_WINDOW_TOO_SHORT;
-use crawl_api::lease::denial::Reason;
+use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_demand::LeaseDemandStatus;
 use crawl_api::target::domain_of;
 use runtime_kit::plural::count;
@@ -239,7 +239,8 @@ fn crawl_cards(crawls: &[SiteSummary]) -> Vec<Problem> {
 pub(super) struct Unserved<'a> {
     pub(super) why: &'a Question,
     leases: i32,
-    denial_reasons: Option<&'a BTreeMap<String, i32>>,
+    /// The reason for which most of them were denied, if it still applies.
+    denial: Option<Reason>,
 }
 
 /// The number of leases that lack a proxy of the pool. A crawl that has exits keeps a spare lease
@@ -251,18 +252,39 @@ fn lacking_leases(demand: &LeaseDemandStatus) -> i32 {
         - demand.spare.unwrap_or(0)
 }
 
+/// The reason for which more than half of the lacking leases were denied. A denial counts for up to
+/// five minutes, so this is `None` if the pool no longer shows any sign of that reason.
+fn main_denial(demand: &LeaseDemandStatus, has_cooldowns: bool) -> Option<Reason> {
+    let reasons = demand.denial_reasons.iter();
+    let (name, leases) = reasons.max_by_key(|(_, leases)| **leases)?;
+    let reason = Reason::named(name)?;
+    let still_applies = match reason.shortage() {
+        Shortage::Mismatch => true,
+        Shortage::Cooldown => has_cooldowns,
+        Shortage::Unusable => !demand.not_leasable.is_empty(),
+        Shortage::InUse if reason == Reason::AtCapacity => demand.active >= demand.capacity,
+        Shortage::InUse => demand.active > 0,
+    };
+    (still_applies && *leases > lacking_leases(demand) / 2).then_some(reason)
+}
+
 /// Returns the leases without a proxy, the largest group first. It leaves out those of a crawl that
 /// has failed, because the card of that crawl says why.
 pub(super) fn unserved<'a>(overview: &'a Overview<'_>) -> Vec<Unserved<'a>> {
     let mut groups = Vec::new();
     let mut counted = BTreeSet::new();
+    let pairs = overview.pools_at_sites.iter();
+    let with_cooldowns: BTreeSet<_> = pairs
+        .filter(|pair| pair.in_cooldown > 0)
+        .map(|pair| &pair.group)
+        .collect();
     for pool in &overview.pools {
         if let Some(demand) = &pool.demand {
             counted.insert(pool.scope());
             groups.push(Unserved {
                 why: &pool.why,
                 leases: lacking_leases(demand),
-                denial_reasons: Some(&demand.denial_reasons),
+                denial: main_denial(demand, with_cooldowns.contains(&pool.scope())),
             });
         }
     }
@@ -271,7 +293,7 @@ pub(super) fn unserved<'a>(overview: &'a Overview<'_>) -> Vec<Unserved<'a>> {
             groups.push(Unserved {
                 why: &waiters.why,
                 leases: waiters.leases,
-                denial_reasons: None,
+                denial: None,
             });
         }
     }
@@ -292,11 +314,8 @@ impl Unserved<'_> {
             None => format!("in namespace {}", group.namespace),
         };
         let title = format!("No proxy {wanted} for {}", count(self.leases, "lease"));
-        let reasons = self.denial_reasons.into_iter().flatten();
-        let most_frequent = reasons.max_by_key(|(_, leases)| **leases);
-        let denial = most_frequent.and_then(|(name, _)| Reason::named(name));
         let answer = answers.iter().find(|answer| answer.question == *self.why);
-        let mut problem = match (answer, denial) {
+        let mut problem = match (answer, self.denial) {
             (Some(answer), _) => Problem::new(Level::Warn, title, &answer.reasons),
             (None, Some(reason)) => {
                 let cause = format!(
@@ -306,8 +325,8 @@ impl Unserved<'_> {
                 );
                 Problem::new(Level::Warn, title, cause).remedy(denial_remedy(reason, &group, None))
             },
-            (None, None) => Problem::new(Level::Warn, title, "They wait, or were denied.")
-                .remedy("Ask \"Why no proxy?\" with their namespace and site. The role view is not enough for that"),
+            (None, None) => Problem::new(Level::Warn, title, "They wait, or were denied in the last five minutes.")
+                .remedy("Ask \"Why no proxy?\" with their namespace, selector and site. The role view is not enough for that"),
         };
         problem.why = Some(self.why.clone());
         problem

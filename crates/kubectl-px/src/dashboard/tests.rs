@@ -302,6 +302,28 @@ fn leases_without_a_proxy_get_one_card_with_the_answer_of_why() {
     }
 }
 
+#[test]
+fn a_card_names_a_denial_only_if_it_is_that_of_most_and_still_applies() {
+    for (reasons, bans, cause) in [
+        (json!({"InCooldown": 3}), 1, "for InCooldown"),
+        (json!({"InCooldown": 3}), 0, "They wait"),
+        (json!({"InCooldown": 1}), 1, "They wait"),
+        (json!({"AtCapacity": 3}), 0, "They wait"),
+        (json!({"Cordoned": 3}), 0, "They wait"),
+        (
+            json!({"InCooldown": 1, "SelectorMismatch": 2}),
+            0,
+            "for SelectorMismatch",
+        ),
+    ] {
+        let mut snapshot = fleet();
+        snapshot.cooldowns = part((1..=bans).map(ban));
+        snapshot.demands = part([demand(&json!({"fitNoProxy": 3, "denialReasons": reasons}))]);
+        let found = problems(&snapshot).concat();
+        assert!(found.contains(cause), "{reasons}: {found}");
+    }
+}
+
 /// Sites that limit the rate or are blocked work as intended. Only c.example gets a card, because it has a ceiling
 /// and leases that keep no pace.
 #[test]

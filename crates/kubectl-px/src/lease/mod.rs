@@ -16,6 +16,8 @@ use crawl_api::lease::{LEASE_GROUP, ProxyLease};
 use lease_client::{LeaseClient, Notice};
 
 use crate::error::Error;
+use crate::existing::enumerate;
+use crate::pool_leases;
 use crate::session::Session;
 use crate::terminal::print_warning;
 
@@ -29,16 +31,47 @@ impl Session {
             .on_notice(|notice: Notice| print_warning(&notice.to_string()))
     }
 
-    /// Awaits a request of the lease client about the lease that the user has named. If there is no
-    /// such lease, the error names those that exist.
+    /// Awaits a request of the lease client about the lease that the user has named.
     async fn for_lease<T>(
         &self,
+        verb: &str,
         name: &str,
         request: impl Future<Output = Result<T, lease_client::Error>>,
     ) -> Result<T, Error> {
         let request = Box::pin(request);
         let request = async { request.await.map_err(|error| self.lease_error(error)) };
-        self.for_object::<ProxyLease, _>(name, request).await
+        self.for_named_lease(verb, name, request).await
+    }
+
+    /// Awaits the request of the subcommand `verb`. If there is no such lease, the error names those
+    /// that exist, and the namespace of the lease if `lease list` shows it among those of others.
+    async fn for_named_lease<T>(
+        &self,
+        verb: &str,
+        name: &str,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let error = match self.for_object::<ProxyLease, _>(name, request).await {
+            Err(error) if error.is_object_missing() => error,
+            answer => return answer,
+        };
+        let others = Box::pin(pool_leases::of_other_namespaces(self)).await;
+        let others = others.unwrap_or_default().into_iter();
+        let namespaces: Vec<_> = others
+            .filter(|lease| lease.name == name)
+            .map(|lease| lease.namespace)
+            .collect();
+        let hint = match namespaces.as_slice() {
+            [] => None,
+            [namespace] => Some(format!(
+                "The lease {name} is in namespace {namespace}, so use kubectl px lease {verb} {name} -n {namespace}"
+            )),
+            several => Some(format!(
+                "These namespaces have a lease {name}, so name one with -n: {}.",
+                enumerate(several)
+            )),
+        };
+        Err(error.with_hint(hint))
     }
 
     /// Puts an error of [`Self::leases`] into the words of kubectl.
@@ -50,7 +83,9 @@ impl Session {
             return Error::Lease(error);
         };
         let resource = format!("{PLURAL}.{LEASE_GROUP}");
-        Error::Request(error).in_request(&self.server, verb, &resource)
+        Error::Request(error)
+            .in_request(&self.server, verb, &resource)
+            .explain_namespace(self.implied_namespace.as_deref())
     }
 }
 

@@ -47,6 +47,6 @@ async fn release(session: &Session, name: &str) -> Result<(), Error> {
     let delete = session.request_for(PLURAL, "delete", async || {
         api.delete(name, &params).await.map(drop)
     });
-    session.for_object::<ProxyLease, _>(name, delete).await?;
+    session.for_named_lease("release", name, delete).await?;
     print(&format!("{}/{name} released\n", resource_name()))
 }

@@ -27,7 +27,9 @@ impl Renew {
         let client = session.leases();
         for name in &self.names {
             let name = lease_name(name);
-            let renewed = session.for_lease(name, client.renew(name, None)).await?;
+            let renewed = session
+                .for_lease("renew", name, client.renew(name, None))
+                .await?;
             let expires_at = renewed.expires_at.0;
             print(&format!(
                 "{}/{name} renewed until {expires_at}\n",

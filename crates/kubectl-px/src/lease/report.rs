@@ -91,7 +91,9 @@ impl Report {
         };
         let client = session.leases();
         let name = lease_name(&self.name);
-        session.for_lease(name, client.report(name, report)).await?;
+        session
+            .for_lease("report", name, client.report(name, report))
+            .await?;
         print(&format!("{}/{name} reported\n", resource_name()))
     }
 }

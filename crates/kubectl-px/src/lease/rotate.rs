@@ -42,7 +42,9 @@ impl Rotate {
         let client = session.leases();
         let wait = Duration::from_secs(self.wait.into());
         let name = lease_name(&self.name);
-        let lease = session.for_lease(name, client.rotate(name, wait)).await?;
+        let lease = session
+            .for_lease("rotate", name, client.rotate(name, wait))
+            .await?;
         if self.output.is_none() {
             return print(&format!("{}/{name} rotated\n", resource_name()));
         }

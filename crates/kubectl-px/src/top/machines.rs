@@ -58,7 +58,10 @@ pub(super) fn describe(pools: &[ProxyPool]) -> Vec<String> {
         return lines;
     }
     if lines.len() > 1 {
-        lines.push(format!("Together, they cost {}.", describe_amount(total)));
+        let amount = describe_amount(total);
+        lines.push(format!(
+            "Together, the machines of these pools cost {amount}."
+        ));
     }
     if is_partial {
         lines.push("Machines without a placements[].pricePerHour are not counted.".to_owned());
@@ -106,7 +109,7 @@ mod tests {
             [
                 "The machines of pool fleet/eu cost 60.00 a day (2.50 an hour).",
                 "The machines of pool fleet/us cost 2.88 a day (0.12 an hour).",
-                "Together, they cost 62.88 a day (2.62 an hour).",
+                "Together, the machines of these pools cost 62.88 a day (2.62 an hour).",
                 "The cost in the rows is only that of traffic. kubectl px history shows what each machine has cost.",
             ]
         );

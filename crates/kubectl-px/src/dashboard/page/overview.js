@@ -23,6 +23,7 @@ export function overview(data, extra) {
 }
 
 const runningCrawls = (data) => data.sites.filter((row) => row.level !== "idle");
+const unknownCrawls = (data) => data.sites.filter((row) => row.state === "Unknown");
 
 /** Whether proxies are in use although no crawl is running, because leases without a site are in no summary. */
 function hasOnlyLeasesWithoutSite(data) {
@@ -41,7 +42,7 @@ function pagesPerSecond(data) {
 function crawlsNote(data, troubled) {
   if (troubled.length > 0) return badge(toneOf(troubled[0]), `${count(troubled.length, "needs", "need")} attention`);
   if (!data.coverage.isKnown) return null;
-  const unknown = data.sites.filter((row) => row.state === "Unknown");
+  const unknown = unknownCrawls(data);
   if (unknown.length > 0) return `${number(unknown.length)} in an unknown state`;
   if (runningCrawls(data).length > 0) return "none needs attention";
   if (!hasOnlyLeasesWithoutSite(data)) return "none is running";
@@ -51,7 +52,8 @@ function crawlsNote(data, troubled) {
 function crawlsFigure(data) {
   const running = runningCrawls(data);
   const troubled = running.filter((row) => row.level !== "ok");
-  const allRight = running.length > 0 ? `${number(running.length - troubled.length)} of ${number(running.length)}` : "–";
+  const all = running.length + unknownCrawls(data).length;
+  const allRight = running.length > 0 ? `${number(running.length - troubled.length)} of ${number(all)}` : "–";
   return figure("crawls", "Crawls that are all right", allRight, note(crawlsNote(data, troubled)), coverageNote(data.coverage));
 }
 
@@ -59,9 +61,10 @@ function crawlsFigure(data) {
 function machinesFigure(data) {
   const cost = machineCost(data.pools);
   if (!cost) return null;
-  const remark = cost.isPartial ? "some machines have no price" : "at the present size of the pools";
+  const remark = cost.isPartial ? "some machines of the pools have no price" : "at the present size of the pools";
   const { only } = data.access.proxypools;
-  return figure("machines", "Machine cost a day", cost.amount, note(remark), coverageNote({ label: only && `namespace ${only}` }));
+  const leftOut = data.machinesWithoutPool > 0 && note(`not counting ${count(data.machinesWithoutPool, "machine")} without a pool`);
+  return figure("machines", "Machine cost a day", cost.amount, note(remark), leftOut, coverageNote({ label: only && `namespace ${only}` }));
 }
 
 const probesNote = (cost) => cost > 0 && note(`probes add about ${money(cost)} a day`);
@@ -176,7 +179,7 @@ function unserved({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0
     { leases: deniedInCooldown, text: "waiting for cooldowns" },
     { leases: atSiteLimit, text: "at the limit of their site" },
     { leases: needOwnExit, text: "waiting for their own exit" },
-    { leases: fitNoProxy, text: "over budget or unmatched" },
+    { leases: fitNoProxy, text: "that more proxies would not help" },
   ].filter(({ leases }) => leases > 0);
   if (!groups.length) return h("span.muted", "0");
   return h("div.chips", groups.map(({ leases, text, tone = "bad" }) => badge(tone, `${number(leases)} ${text}`)));

@@ -2,7 +2,7 @@
 
 import { columnChart } from "./chart.js";
 import { h } from "./dom.js";
-import { card, coverageGap, coverageNote, empty, figure, filterBox, hrefWith, isRead, longTable, machineCost, money, none, number, refusal, route, sum } from "./widgets.js";
+import { card, count, coverageGap, coverageNote, empty, figure, filterBox, hrefWith, isRead, longTable, machineCost, money, none, number, refusal, route, sum } from "./widgets.js";
 
 /** The periods that the table offers, by their number of days. The server keeps 35 days. */
 const PERIODS = new Map([["1", "Today"], ["7", "7 days"], ["35", "35 days"]]);
@@ -55,7 +55,8 @@ export function usage(data, { sums }) {
   // The chosen period stays a link, so that it keeps the focus.
   const periodButton = ([days, text]) => h("a.button", { href: hrefWith({ days, page: null }), "aria-current": days === period() && "true" }, text);
   const machines = machineCost(data.pools);
-  const machinesNote = machines && ` Besides, the present machines cost ${machines.isPartial ? "at least " : ""}${machines.amount} a day.`;
+  const leftOut = data.machinesWithoutPool > 0 ? `, not counting ${count(data.machinesWithoutPool, "machine")} without a pool` : "";
+  const machinesNote = machines && ` Besides, the present machines of the pools cost ${machines.isPartial ? "at least " : ""}${machines.amount} a day${leftOut}.`;
   const probes = sum(data.pools, (pool) => pool.members?.probeCost ?? 0);
   const probesNote = probes > 0 && ` Probes add about ${money(probes)} a day.`;
   return [
