@@ -15,7 +15,12 @@
 {{- end }}
 {{- range $path, $_ := .Files.Glob "rbac/*.yaml" }}
 {{- if not (has $path $disabled) }}
-{{- range $document := splitList "\n---\n" ($.Files.Get $path) }}
+{{- $text := $.Files.Get $path }}
+{{- if not $.Values.autoscaler.enabled }}
+{{- /* The owner and the on-call may read AutoScalers only where those exist. */}}
+{{- $text = regexReplaceAll "\n- apiGroups: \\[autoscale.example.com\\](\n  .*)+" $text "" }}
+{{- end }}
+{{- range $document := splitList "\n---\n" $text }}
 {{- $object := fromYaml $document }}
 {{- $isBinding := eq (get $object "kind") "ClusterRoleBinding" }}
 {{- $isNamespaced := and $isBinding (has $object.metadata.name (list "proxy-operator" "proxy-operator-autoscaler" "lease-apiserver")) }}

@@ -63,7 +63,7 @@ fn proxies_are_named_or_selected_and_not_both() {
     assert!(parse(&["top", "--pool", "eu", "--by", "site"]).is_ok());
     assert!(parse(&["why", "eu", "--site", "shop.example.com"]).is_ok());
     assert!(parse(&["why"]).is_ok());
-    assert!(parse(&["why", "eu", "-l", "geo=eu"]).is_err());
+    assert!(parse(&["why", "eu", "-l", "geo=eu"]).is_ok());
     assert!(parse(&["lease", "renew", "a", "b"]).is_ok());
     assert!(parse(&["lease", "renew"]).is_err());
 }

@@ -203,6 +203,8 @@ impl List {
         let of_owner = session.in_namespace(owner);
         let mut leases = match pool_leases::of_other_namespaces(&of_owner).await {
             Err(error) if error.is_forbidden() => return Ok(None),
+            // The list of the namespace's own leases says if there is no lease API.
+            Err(error) if error.is_resource_missing() => Vec::new(),
             leases => leases?,
         };
         if leaves_namespace {
