@@ -781,7 +781,10 @@ def test_the_on_call_finds_what_the_page_shows(page: Page, login: Login, cleanup
         spec = {"mode": "External", "endpoint": {"host": "127.0.0.1", "port": reserve_port()}}
         create({"apiVersion": "crawl.example.com/v1alpha1", "kind": "Proxy", "metadata": {"name": "own"}, "spec": spec})
         try:
-            expect(filter_by(page, '"External"')).to_have_text([re.compile("^own")])
+            # The pools of other tests may have external members too.
+            external = filter_by(page, '"External"')
+            expect(external.filter(has_text=re.compile("^own"))).to_have_count(1)
+            expect(external.filter(has_not_text="External")).to_have_count(0)
         finally:
             kubectl("delete", "proxy", "own")
 

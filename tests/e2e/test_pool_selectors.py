@@ -191,6 +191,14 @@ def test_a_selector_that_the_template_matches_wakes_an_empty_pool(team: Team) ->
         administer("DELETE", "proxypools/empty", version=API_VERSION)
 
 
+def test_why_answers_for_the_selector_of_the_crawl(team: Team, shop: Site) -> None:
+    team.kubectl("create", "lease", "--pool", team.pool, "-l", "geo=de", "--site", shop.host)
+    answer = team.kubectl("px", "why", "--pool", team.pool, "--site", shop.host)
+    assert "The crawl selects geo=de" in answer
+    assert "2 of 2 working" in answer
+    assert "A lease can get 1 of 2 proxies" in answer
+
+
 def test_a_selector_without_a_match_is_named_and_makes_no_pool_grow(team: Team, shop: Site) -> None:
     refused = team.run("kubectl", "create", "lease", "--pool", team.pool, "-l", "geo=fr")
     assert f"no proxy of pool {team.pool} matches the selector geo=fr" in refused.stderr

@@ -141,9 +141,9 @@ export class Forwarder {
     // The options replace the same settings in the URL's user name.
     let parts = partsOf(name);
     const labels = Object.entries(selector).map(([key, value]) => `selector=${key}=${value}`);
-    // A pool and a selector stand for each other, unless the URL has both, or a pool of another namespace.
+    // A pool and a selector stand for each other, unless the URL has both, or a pool has a namespace.
     const has = (pattern: RegExp) => parts.some((part) => pattern.test(part));
-    const areApart = has(/^pool=.*\//) || (has(/^pool=/) && has(/^selector=/));
+    const areApart = pool?.includes("/") || has(/^pool=.*\//) || (has(/^pool=/) && has(/^selector=/));
     if (!areApart && (pool || labels.length)) parts = parts.filter((part) => !/^(pool|selector)=/.test(part));
     if (labels.length) parts = [...parts.filter((part) => !part.startsWith("selector=")), ...labels];
     for (const [key, value] of Object.entries({ pool, session, site })) {

@@ -145,6 +145,10 @@ impl SiteLimits {
         }
         let is_in_use = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;
         if (is_in_use || is_cooldown) && self.state().is_some_and(State::gets_no_page) {
+            let has_selector = self.summaries.iter().any(|it| it.selector.is_some());
+            if is_cooldown && has_selector {
+                return Some("Wait, or widen the selector, because other proxies may still work");
+            }
             return Some("This is not the cause of the failures");
         }
         if is_in_use {

@@ -86,7 +86,7 @@ impl Why {
 }
 
 /// The lease that a user asks about.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Query {
     pub(crate) pool: Option<PoolRef>,
     /// A label selector, as the user has written it.
@@ -143,6 +143,20 @@ pub(crate) async fn answer(session: &Session, query: &Query) -> Result<Answer, E
     };
     let with_others = !query.names_namespace || session.namespace == of_owner.namespace;
     let limits = Box::pin(SiteLimits::read(session, &spec, &review, with_others)).await;
+    // If all crawls of the site have one selector, only the proxies that match it are of use to them.
+    if query.selector.is_none()
+        && let Some((first, others)) = limits.summaries.split_first()
+        && first.selector.is_some()
+        && others.iter().all(|it| it.selector == first.selector)
+    {
+        let narrowed = Query {
+            selector: first.selector.clone(),
+            ..query.clone()
+        };
+        if narrowed.parsed_selector().is_ok() {
+            return Box::pin(answer(session, &narrowed)).await;
+        }
+    }
     let question = Question {
         namespace: &session.namespace,
         pool: pool.map(|pool| {

@@ -159,8 +159,8 @@ class LeaseMiddleware:
         """Returns the pool and the selector for this request. Its `meta` wins over the settings."""
         pool, labels = split_source(self._source)
         own_pool, selector = request.meta.get("lease_pool"), request.meta.get("lease_selector")
-        # A pool and a selector stand for each other, unless the settings have both, or a pool of another namespace.
-        are_apart = pool and (labels or "/" in pool)
+        # A pool and a selector stand for each other, unless the settings have both, or a pool has a namespace.
+        are_apart = (pool and labels) or "/" in f"{pool}{own_pool}"
         if not are_apart and (own_pool or selector is not None):
             pool, labels = None, None
         if selector is None:

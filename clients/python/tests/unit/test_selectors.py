@@ -51,6 +51,7 @@ def test_a_wrong_selector_is_refused_at_once(create: Any, pool: Any, selector: A
         ({}, {"lease_pool": "six", "lease_selector": US}, "six", US),
         ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_pool": None, "lease_selector": None}, None, EU),
         ({"CRAWL_LEASES_POOL": "six"}, {"lease_selector": US}, None, US),
+        ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_pool": "fleet/dc"}, "fleet/dc", EU),
         ({"CRAWL_LEASES_POOL": "fleet/dc"}, {"lease_selector": US}, "fleet/dc", US),
         ({"CRAWL_LEASES_POOL": "six"}, {"lease_pool": None}, None, None),
     ],

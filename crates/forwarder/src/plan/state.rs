@@ -57,9 +57,11 @@ impl Settings {
         route.has_session() && self.lease.session_policy == Some(SessionPolicy::Required)
     }
 
-    /// Whether the forwarder's selector applies to a user name. A pool replaces one that stands instead of a pool.
+    /// Whether the forwarder's selector applies to a user name. Only a pool of our own namespace can replace it, and only if the
+    /// forwarder has no pool.
     pub(super) fn keeps_selector(&self, selection: &Selection) -> bool {
-        selection.labels.is_empty() && (selection.pool.is_none() || self.lease.pool_ref.is_some())
+        let names_own_pool = (selection.pool.as_ref()).is_some_and(|pool| pool.namespace.is_none());
+        selection.labels.is_empty() && (!names_own_pool || self.lease.pool_ref.is_some())
     }
 
     /// Whether the lease in `spec` can get none of a route's proxies, because the two select different values of a label.
