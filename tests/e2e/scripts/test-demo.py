@@ -22,7 +22,7 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -104,13 +104,16 @@ def require_free_port() -> None:
 def check_dashboard(url: str) -> None:
     browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
+    def read(view: str) -> Any:
+        with browser.open(f"{url}api/{view}", timeout=DEADLINE_SECONDS) as response:
+            return json.load(response)
+
     def read_complete_overview() -> object | None:
-        with browser.open(f"{url}api/overview", timeout=DEADLINE_SECONDS) as response:
-            overview = json.load(response)
-        cells = [proxy["sites"].get(SITE) for proxy in overview["proxies"] if proxy["pool"] == "eu"]
-        has_ban = any(cell["cooldown"]["reason"] == "Banned" for cell in cells if cell and cell["cooldown"])
+        overview = read("overview")
+        cooldowns = [it["cooldown"] for it in read(f"exits?{SITE}")["exits"] if it["pool"] == "eu"]
+        has_ban = any(cooldown["reason"] == "Banned" for cooldown in cooldowns if cooldown)
         # On a busy machine, the tutorial's short crawl may stay below the limit. Then only the demo's site has a rate.
-        return overview if has_ban and overview["rates"] else None
+        return overview if has_ban and any(site.get("limit") for site in overview["sites"]) else None
 
     wait_for(f"a rate, and an exit that {SITE} bans, on the dashboard", read_complete_overview)
 
