@@ -128,7 +128,8 @@ def require_nonce(shop):
         if any(other.headers.get("x-nonce") == visit.headers["x-nonce"] for other in earlier):
             return FORBIDDEN
         is_first = not any(other.path == visit.path for other in earlier)
-        return (500, {}, "Oops") if is_first and visit.path.endswith(("4", "9")) else None
+        fails_at_first = visit.path.startswith("/page") and visit.path.endswith(("4", "9"))
+        return (500, {}, "Oops") if is_first and fails_at_first else None
 
     shop.policy = policy
 

@@ -65,7 +65,7 @@ def test_an_adapter_prints_a_rule_that_gets_all_pages(shop, caplog, monkeypatch,
         return usual_add(self, url[-1], url, look)
 
     monkeypatch.setattr(UnknownBlocks, "add", add_with_digit_as_exit)
-    send_block(shop, block, lambda visit: visit.path.endswith("0"))
+    send_block(shop, block, lambda visit: visit.path.endswith("/0"))
     use_rule(None)
     with client(library, "six") as fetch:
         for number in range(30):

@@ -11,9 +11,9 @@ front page to test an exit. A strike is a failure that may be due to the page, a
 
 import heapq
 import itertools
-import random
 from collections import Counter
 from contextlib import nullcontext
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -23,7 +23,7 @@ from crawl_leases._lease.pace import MAX_PAUSE, Gate, Timekeeper
 from crawl_leases._lease.turns import Turns
 from crawl_leases._lease.wanted import wanted_for
 from crawl_leases._log import block_news, crawl_log
-from crawl_leases._page import acquire, comparison, control, crawl, fallback, host_memory, judge, page
+from crawl_leases._page import acquire, case, comparison, control, crawl, fallback, host_memory, judge, page
 from crawl_leases._page.case import Sent
 from crawl_leases._page.crawl import Crawl
 from crawl_leases._page.page import Page
@@ -40,6 +40,8 @@ SITE = "https://shop.example.com"
 LATENCY = 0.1
 #: The modules of the client that read the time. They get the simulated one.
 MODULES_WITH_CLOCK = (acquire, block_news, control, crawl, crawl_log, fallback, feedback, host_memory, judge, page)
+#: The source of all chance in a simulation. Threads of other tests may draw from the module `random` at any time.
+random = Random()
 
 
 def prefer(members, is_better):
@@ -59,6 +61,10 @@ class Simulation:
         """
         for module in MODULES_WITH_CLOCK:
             monkeypatch.setattr(module, "monotonic", lambda: self.now)
+        for module in (case, fallback):
+            monkeypatch.setattr(module, "random", random)
+        # A site would sometimes take the random path of a control request for a page, such as one with "bad" in it.
+        monkeypatch.setattr(comparison, "uuid", SimpleNamespace(uuid4=lambda: SimpleNamespace(hex="missing")))
         monkeypatch.setattr(crawl_log.CrawlLog, "_start_timer", lambda _: None)
         # This pool grants no lease for a comparison. The benchmark `simulation` tests those.
         monkeypatch.setattr(page, "needs_comparison", lambda *_: False)
