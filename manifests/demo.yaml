@@ -3657,6 +3657,7 @@ metadata:
     app.kubernetes.io/part-of: proxy-operator
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: proxy-operator
@@ -4401,6 +4402,15 @@ spec:
         app.kubernetes.io/part-of: proxy-operator
     spec:
       automountServiceAccountToken: false
+      tolerations:
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 30
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 30
       securityContext:
         fsGroup: 65532
         runAsGroup: 65532
@@ -4416,7 +4426,7 @@ spec:
         args:
         - serve
         - --listen=[::]:7070
-        - --state=/var/lib/mock-cloud
+        - --state=/dev/shm/mock-cloud
         - --shared-address=$(POD_IP)
         env:
         - name: POD_IP
@@ -4429,17 +4439,13 @@ spec:
         readinessProbe:
           tcpSocket: {port: api}
           timeoutSeconds: 20
+        terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
             drop:
             - ALL
           readOnlyRootFilesystem: true
-        volumeMounts:
-        - {name: state, mountPath: /var/lib/mock-cloud}
-      volumes:
-      - name: state
-        emptyDir: {}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -4486,6 +4492,7 @@ spec:
         labelSelector:
           matchLabels:
             app.kubernetes.io/name: lease-apiserver
+        matchLabelKeys: [pod-template-hash]
       # Longer than --shutdown-delay-duration and --shutdown-grace together.
       terminationGracePeriodSeconds: 45
       containers:
@@ -4496,7 +4503,7 @@ spec:
         args:
         - --secure-port=6443
         - --admin-address=[::]:8081
-        - --cert-dir=/run/lease-apiserver
+        - --cert-dir=/dev/shm
         - --store=redb:///var/lib/lease-apiserver/leases.redb
         ports:
         - {name: https, containerPort: 6443}
@@ -4509,11 +4516,11 @@ spec:
           periodSeconds: 30
           timeoutSeconds: 20
         readinessProbe:
-          failureThreshold: 3
+          failureThreshold: 15
           httpGet:
             path: /readyz
             port: health
-          periodSeconds: 5
+          periodSeconds: 1
           timeoutSeconds: 20
         startupProbe:
           failureThreshold: 150
@@ -4528,6 +4535,7 @@ spec:
           requests:
             cpu: 100m
             memory: 128Mi
+        terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -4535,11 +4543,8 @@ spec:
             - ALL
           readOnlyRootFilesystem: true
         volumeMounts:
-        - {name: tls, mountPath: /run/lease-apiserver}
         - {name: leases, mountPath: /var/lib/lease-apiserver}
       volumes:
-      - name: tls
-        emptyDir: {medium: Memory}
       - name: leases
         persistentVolumeClaim: {claimName: lease-apiserver}
 ---
@@ -4565,6 +4570,15 @@ spec:
         checksum/files: 989c8436ec5721ed503d0782fe3df4f26656311e769ce6f51dac2bcc605a62c8
     spec:
       serviceAccountName: proxy-operator
+      tolerations:
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 30
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 30
       securityContext:
         fsGroup: 65532
         runAsGroup: 65532
@@ -4579,6 +4593,7 @@ spec:
         labelSelector:
           matchLabels:
             app.kubernetes.io/name: proxy-operator
+        matchLabelKeys: [pod-template-hash]
       terminationGracePeriodSeconds: 30
       initContainers:
       # The target of health probes. It reports the address that a request comes from.
@@ -4589,7 +4604,7 @@ spec:
         command: [proxy-operator, echo]
         args:
         - --listen=[::]:8444
-        - --self-signed-dir=/run/echo
+        - --self-signed-dir=/dev/shm/echo
         - --self-signed-names=$(POD_IP)
         env:
         - name: POD_IP
@@ -4604,8 +4619,7 @@ spec:
           periodSeconds: 1
           timeoutSeconds: 20
           failureThreshold: 300
-        volumeMounts:
-        - {name: echo, mountPath: /run/echo}
+        terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -4622,8 +4636,8 @@ spec:
         - --metrics-address=[::]:8443
         - --providers-config=/etc/proxy-operator/providers.yaml
         - --echo-url=https://$(POD_IP):8444/
-        - --echo-key-file=/run/echo/echo.key
-        - --probe-ca-file=/run/echo/ca.crt
+        - --echo-key-file=/dev/shm/echo/echo.key
+        - --probe-ca-file=/dev/shm/echo/ca.crt
         env:
         - name: POD_IP
           valueFrom: {fieldRef: {fieldPath: status.podIP}}
@@ -4657,6 +4671,7 @@ spec:
           requests:
             cpu: 50m
             memory: 64Mi
+        terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -4665,12 +4680,9 @@ spec:
           readOnlyRootFilesystem: true
         volumeMounts:
         - {name: files, mountPath: /etc/proxy-operator, readOnly: true}
-        - {name: echo, mountPath: /run/echo, readOnly: true}
       volumes:
       - name: files
         configMap: {name: proxy-operator}
-      - name: echo
-        emptyDir: {medium: Memory}
 ---
 # Makes kube-apiserver forward requests for leases.
 apiVersion: apiregistration.k8s.io/v1

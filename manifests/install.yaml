@@ -3657,6 +3657,7 @@ metadata:
     app.kubernetes.io/part-of: proxy-operator
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: proxy-operator
@@ -4391,6 +4392,7 @@ spec:
         labelSelector:
           matchLabels:
             app.kubernetes.io/name: lease-apiserver
+        matchLabelKeys: [pod-template-hash]
       # Longer than --shutdown-delay-duration and --shutdown-grace together.
       terminationGracePeriodSeconds: 45
       containers:
@@ -4401,7 +4403,7 @@ spec:
         args:
         - --secure-port=6443
         - --admin-address=[::]:8081
-        - --cert-dir=/run/lease-apiserver
+        - --cert-dir=/dev/shm
         - --store=redb:///var/lib/lease-apiserver/leases.redb
         ports:
         - {name: https, containerPort: 6443}
@@ -4414,11 +4416,11 @@ spec:
           periodSeconds: 30
           timeoutSeconds: 20
         readinessProbe:
-          failureThreshold: 3
+          failureThreshold: 15
           httpGet:
             path: /readyz
             port: health
-          periodSeconds: 5
+          periodSeconds: 1
           timeoutSeconds: 20
         startupProbe:
           failureThreshold: 150
@@ -4433,6 +4435,7 @@ spec:
           requests:
             cpu: 100m
             memory: 128Mi
+        terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -4440,11 +4443,8 @@ spec:
             - ALL
           readOnlyRootFilesystem: true
         volumeMounts:
-        - {name: tls, mountPath: /run/lease-apiserver}
         - {name: leases, mountPath: /var/lib/lease-apiserver}
       volumes:
-      - name: tls
-        emptyDir: {medium: Memory}
       - name: leases
         persistentVolumeClaim: {claimName: lease-apiserver}
 ---
@@ -4468,6 +4468,15 @@ spec:
         app.kubernetes.io/part-of: proxy-operator
     spec:
       serviceAccountName: proxy-operator
+      tolerations:
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 30
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 30
       securityContext:
         fsGroup: 65532
         runAsGroup: 65532
@@ -4482,6 +4491,7 @@ spec:
         labelSelector:
           matchLabels:
             app.kubernetes.io/name: proxy-operator
+        matchLabelKeys: [pod-template-hash]
       terminationGracePeriodSeconds: 30
       containers:
       - name: proxy-operator
@@ -4521,6 +4531,7 @@ spec:
           requests:
             cpu: 50m
             memory: 64Mi
+        terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:

@@ -168,7 +168,7 @@ podLabels: {}
 priorityClassName: ""
 nodeSelector: {}
 affinity: {}
-# lease-apiserver also tolerates node.kubernetes.io/not-ready and unreachable for 30 seconds, unless these cover them.
+# The pods also tolerate node.kubernetes.io/not-ready and unreachable for 30 seconds, unless these cover them.
 tolerations: []
 serviceAccount:
   # If false, create the ServiceAccounts proxy-operator and lease-apiserver yourself.

@@ -28,7 +28,7 @@ spec:
         args:
         - serve
         - --listen=[::]:7070
-        - --state=/var/lib/mock-cloud
+        - --state=/dev/shm/mock-cloud
         - --shared-address=$(POD_IP)
         env:
         - name: POD_IP
@@ -41,12 +41,7 @@ spec:
         readinessProbe:
           tcpSocket: {port: api}
           timeoutSeconds: 20
-        {{- include "proxy-operator.containerSecurity" $pod | nindent 8 }}
-        volumeMounts:
-        - {name: state, mountPath: /var/lib/mock-cloud}
-      volumes:
-      - name: state
-        emptyDir: {}
+        {{- include "proxy-operator.containerSettings" $pod | nindent 8 }}
 ---
 apiVersion: v1
 kind: Service

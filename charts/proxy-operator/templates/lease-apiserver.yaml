@@ -1,5 +1,5 @@
 {{- if and (include "proxy-operator.enabled" .) .Values.proxies.enabled }}
-{{- $pod := dict "root" . "name" "lease-apiserver" "own" .Values.leaseApiserver "deadNodeSeconds" 30 }}
+{{- $pod := dict "root" . "name" "lease-apiserver" "own" .Values.leaseApiserver }}
 {{- $etcd := .Values.leaseApiserver.etcd }}
 {{- $admission := .Values.leaseApiserver.admission | default dict }}
 {{- if and (gt (int .Values.leaseApiserver.replicas) 1) (not $etcd.servers) }}
@@ -65,7 +65,7 @@ spec:
         - --tls-cert-file=/etc/lease-apiserver/tls/tls.crt
         - --tls-private-key-file=/etc/lease-apiserver/tls/tls.key
         {{- else }}
-        - --cert-dir=/run/lease-apiserver
+        - --cert-dir=/dev/shm
         {{- end }}
         {{- if $etcd.servers }}
         - --store=etcd
@@ -102,12 +102,13 @@ spec:
         {{- include "proxy-operator.probes" $pod | trim | nindent 8 }}
         resources:
           {{- toYaml .Values.leaseApiserver.resources | nindent 10 }}
-        {{- include "proxy-operator.containerSecurity" $pod | nindent 8 }}
+        {{- include "proxy-operator.containerSettings" $pod | nindent 8 }}
+        {{- $hasVolumes := or .Values.certManager.enabled (not $etcd.servers) $etcd.secret }}
+        {{- if or $hasVolumes .Values.leaseApiserver.extraVolumeMounts }}
         volumeMounts:
+        {{- end }}
         {{- if .Values.certManager.enabled }}
         - {name: tls, mountPath: /etc/lease-apiserver/tls, readOnly: true}
-        {{- else }}
-        - {name: tls, mountPath: /run/lease-apiserver}
         {{- end }}
         {{- if not $etcd.servers }}
         - {name: leases, mountPath: /var/lib/lease-apiserver}
@@ -117,13 +118,13 @@ spec:
         {{- with .Values.leaseApiserver.extraVolumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+      {{- if or $hasVolumes .Values.leaseApiserver.extraVolumes }}
       volumes:
+      {{- end }}
+      {{- if .Values.certManager.enabled }}
       - name: tls
-        {{- if .Values.certManager.enabled }}
         secret: {secretName: lease-apiserver-tls}
-        {{- else }}
-        emptyDir: {medium: Memory}
-        {{- end }}
+      {{- end }}
       {{- if not $etcd.servers }}
       - name: leases
         persistentVolumeClaim: {claimName: lease-apiserver}
@@ -166,18 +167,7 @@ spec:
 {{- end }}
 {{- if gt (int .Values.leaseApiserver.replicas) 1 }}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: lease-apiserver
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: lease-apiserver
+{{ include "proxy-operator.disruptionBudget" $pod }}
 {{- end }}
 ---
 apiVersion: v1

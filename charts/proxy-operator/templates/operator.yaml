@@ -58,7 +58,7 @@ spec:
         command: [proxy-operator, echo]
         args:
         - --listen=[::]:8444
-        - --self-signed-dir=/run/echo
+        - --self-signed-dir=/dev/shm/echo
         - --self-signed-names=$(POD_IP)
         env:
         - name: POD_IP
@@ -73,9 +73,7 @@ spec:
           periodSeconds: 1
           timeoutSeconds: 20
           failureThreshold: 300
-        volumeMounts:
-        - {name: echo, mountPath: /run/echo}
-        {{- include "proxy-operator.containerSecurity" $pod | nindent 8 }}
+        {{- include "proxy-operator.containerSettings" $pod | nindent 8 }}
       {{- end }}
       containers:
       - name: proxy-operator
@@ -103,8 +101,8 @@ spec:
         {{- end }}
         {{- if .Values.demo.enabled }}
         - --echo-url=https://$(POD_IP):8444/
-        - --echo-key-file=/run/echo/echo.key
-        - --probe-ca-file=/run/echo/ca.crt
+        - --echo-key-file=/dev/shm/echo/echo.key
+        - --probe-ca-file=/dev/shm/echo/ca.crt
         {{- end }}
         {{- range .Values.operator.extraArgs }}
         - {{ . | quote }}
@@ -125,7 +123,7 @@ spec:
         {{- include "proxy-operator.probes" $pod | trim | nindent 8 }}
         resources:
           {{- toYaml .Values.operator.resources | nindent 10 }}
-        {{- include "proxy-operator.containerSecurity" $pod | nindent 8 }}
+        {{- include "proxy-operator.containerSettings" $pod | nindent 8 }}
         {{- if or $files .Values.providerCredentialsSecret .Values.operator.extraVolumeMounts }}
         volumeMounts:
         {{- if $files }}
@@ -133,9 +131,6 @@ spec:
         {{- end }}
         {{- if .Values.providerCredentialsSecret }}
         - {name: credentials, mountPath: /etc/proxy-operator-credentials, readOnly: true}
-        {{- end }}
-        {{- if .Values.demo.enabled }}
-        - {name: echo, mountPath: /run/echo, readOnly: true}
         {{- end }}
         {{- with .Values.operator.extraVolumeMounts }}
         {{- toYaml . | nindent 8 }}
@@ -150,10 +145,6 @@ spec:
       {{- with .Values.providerCredentialsSecret }}
       - name: credentials
         secret: {secretName: {{ . }}}
-      {{- end }}
-      {{- if .Values.demo.enabled }}
-      - name: echo
-        emptyDir: {medium: Memory}
       {{- end }}
       {{- with .Values.operator.extraVolumes }}
       {{- toYaml . | nindent 6 }}
@@ -176,17 +167,6 @@ data:
 {{- end }}
 {{- if gt (int .Values.operator.replicas) 1 }}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: proxy-operator
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "proxy-operator.labels" "proxy-operator" | nindent 4 }}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: proxy-operator
+{{ include "proxy-operator.disruptionBudget" $pod }}
 {{- end }}
 {{- end }}

@@ -62,14 +62,13 @@ fn the_values_of_a_server_override_the_shared_ones() {
 }
 
 #[test]
-fn lease_apiserver_leaves_a_dead_node_soon_unless_the_user_tolerates_that_taint() {
+fn both_servers_leave_a_dead_node_soon_unless_the_user_tolerates_that_taint() {
     let toleration = |taint: &str, seconds: u32| {
         let key = format!("node.kubernetes.io/{taint}");
         json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds})
     };
     let both = vec![toleration("not-ready", 30), toleration("unreachable", 30)];
-    // Each case has the user's toleration, and the tolerations that the chart adds for
-    // lease-apiserver.
+    // Each case has the user's toleration, and the tolerations that the chart adds.
     for (own, added) in [
         (json!({"key": "spot", "operator": "Exists"}), &both[..]),
         (json!({"operator": "Exists", "effect": "NoSchedule"}), &both),
@@ -77,12 +76,24 @@ fn lease_apiserver_leaves_a_dead_node_soon_unless_the_user_tolerates_that_taint(
         (json!({"operator": "Exists"}), &[]),
     ] {
         let all = render(&[&format!("tolerations=[{own}]")]);
-        let tolerations = |name| pod(&all, name)["spec"]["tolerations"].take();
-        assert_eq!(tolerations("proxy-operator"), json!([own]));
-        assert_eq!(
-            tolerations("lease-apiserver"),
-            json!([&[own], added].concat())
-        );
+        let expected = json!([&[own], added].concat());
+        for server in ["proxy-operator", "lease-apiserver"] {
+            assert_eq!(pod(&all, server)["spec"]["tolerations"], expected);
+        }
+    }
+}
+
+#[test]
+fn a_rollout_spreads_its_new_pods_and_nothing_holds_a_drain_up() {
+    let all = render(&[ETCD, "leaseApiserver.replicas=3", "demo.enabled=true"]);
+    assert!(!all.contains("emptyDir"));
+    for server in ["proxy-operator", "lease-apiserver"] {
+        let spread = pod(&all, server)["spec"]["topologySpreadConstraints"][0].take();
+        assert_eq!(spread["matchLabelKeys"], json!(["pod-template-hash"]));
+        // A cluster of one node runs all replicas too.
+        assert_eq!(spread["whenUnsatisfiable"], "ScheduleAnyway");
+        let budget = find(&all, "PodDisruptionBudget", server);
+        assert_eq!(budget["spec"]["unhealthyPodEvictionPolicy"], "AlwaysAllow");
     }
 }
 

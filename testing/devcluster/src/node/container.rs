@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::environment::Environment;
 use super::network::PodNetwork;
-use super::volumes::Volumes;
+use super::volumes::{SHARED_MEMORY, Volumes};
 use crate::error::{Error, Result};
 
 /// The script that builds a container's root folder and runs its command there. [`build_command`] passes it these arguments:
@@ -124,6 +124,9 @@ pub(super) fn build_command(
         .args([security.user.to_string(), security.group.to_string()])
         .arg(security.root_mode)
         .arg(super::has_single_user().to_string());
+    if let Some(source) = volumes.get(SHARED_MEMORY) {
+        command.arg(source).args([SHARED_MEMORY, "rw"]);
+    }
     for mount in container.volume_mounts.iter().flatten() {
         let source = volumes
             .get(&mount.name)

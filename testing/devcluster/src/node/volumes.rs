@@ -15,6 +15,8 @@ use crate::error::{Error, Result};
 
 /// The folder of each volume, by the volume's name.
 pub(super) type Volumes = BTreeMap<String, PathBuf>;
+/// The path of a pod's shared memory in each of its containers, and its key in [`Volumes`].
+pub(super) const SHARED_MEMORY: &str = "/dev/shm";
 /// The content of each file in a volume, by the file's name.
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -30,7 +32,11 @@ pub(super) async fn create(
         .security_context
         .and_then(|context| context.fs_group)
         .and_then(|group| u32::try_from(group).ok());
-    let mut volumes = Volumes::new();
+    // No volume can have a dot in its name.
+    let shared_memory = folder.join(".shm");
+    fs::create_dir_all(&shared_memory).map_err(Error::file("create", &shared_memory))?;
+    set_mode(&shared_memory, 0o1777)?;
+    let mut volumes = Volumes::from([(SHARED_MEMORY.to_owned(), shared_memory)]);
     for volume in spec.volumes.into_iter().flatten() {
         let name = volume.name.clone();
         let path = match &volume.persistent_volume_claim {

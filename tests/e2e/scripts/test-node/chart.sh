@@ -53,6 +53,16 @@ run kubectl wait --for=condition=Available --timeout=5m apiservice "$api_version
 run kubectl apply -f config/samples/proxypool.yaml
 run kubectl wait --for=condition=Ready --timeout=5m proxypool eu
 
+step "The serving key is in memory, and a plain drain accepts all pods"
+server=$(kubectl get pods --namespace proxy-operator --selector app.kubernetes.io/name=lease-apiserver -o name)
+run kubectl debug --namespace proxy-operator "$server" --image crawler:test --container look --profile restricted
+look() { kubectl exec --namespace proxy-operator "$server" --container look -- bash -c "$1"; }
+wait_until 300 "the start of the debug container" look true
+expect "the key is in the pod's /dev/shm" /dev/shm/serving.pem "$(look 'echo /dev/shm/*')"
+# shellcheck disable=SC2016  # The pod's shell expands this.
+expect "that is a tmpfs" tmpfs "$(look 'echo "$(</proc/mounts)"' | awk '$2 == "/dev/shm" {print $3}' | tail -n 1)"
+run kubectl drain guest --dry-run=server
+
 step "A pod leases with its ServiceAccount token, and fetches a page through the proxy"
 run kubectl run crawler --image crawler:test
 run kubectl wait --for=condition=Ready --timeout=5m pod crawler
