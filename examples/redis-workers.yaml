@@ -20,9 +20,12 @@ spec:
       labels: {app: crawler-queue}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "9121"}
     spec:
+      # In the image of Redis, this user owns the folder /data.
+      securityContext: {runAsNonRoot: true, runAsUser: 999, seccompProfile: {type: RuntimeDefault}}
       containers:
       - name: redis
         image: redis:7.0-alpine
+        securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
       - name: exporter
         image: oliver006/redis_exporter:v1.45.0
         # Redis deletes a list when it becomes empty. With this flag, the exporter then reports the length 0.
@@ -30,6 +33,7 @@ spec:
         args: ["--check-single-keys=crawler:waiting,crawler:running,crawler:added"]
         ports:
         - {name: metrics, containerPort: 9121}
+        securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
 ---
 apiVersion: v1
 kind: Service
@@ -97,6 +101,7 @@ spec:
       serviceAccountName: crawler
       # Kubernetes may remove a busy pod and keep an idle one. So this must be longer than the slowest item.
       terminationGracePeriodSeconds: 300
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
       - name: worker
         # Build this image in a clone of the repository, from this Dockerfile:
@@ -104,6 +109,7 @@ spec:
         #   COPY clients/python /client
         #   RUN pip install '/client[requests]'
         image: registry.example.com/crawler
+        securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
         env:
         - {name: QUEUE, value: "crawler-queue:6379"}
         # Replace this with your crawler. Like this one, it should finish its item after SIGTERM. If a worker is killed, its item
