@@ -18,6 +18,8 @@ readonly stranger=system:serviceaccount:default:stranger
 # Older versions create a cluster whose Kubernetes is older than 1.31.
 readonly oldest_kind_minor=24
 readonly wait_seconds=300
+# After this time, the script says why a pod is not ready.
+readonly quiet_seconds=60
 
 # With another platform, Docker would emulate both the compiler and the node.
 unset DOCKER_DEFAULT_PLATFORM
@@ -75,6 +77,36 @@ start_cluster() {
     kind load docker-image "$image" --name "$cluster"
 }
 
+# show_reasons DEPLOYMENT: prints what the scheduler and the kubelet say about its pods, and the warnings of the namespace.
+show_reasons() {
+    kubectl get pods --namespace proxy-operator --selector "app.kubernetes.io/name=$1" --output go-template --template '
+{{- define "containers"}}{{range .}}{{if not .ready}}
+    {{- with .state.waiting}}{{"  "}}{{.reason}}{{with .message}}: {{.}}{{end}}{{"\n"}}{{end}}
+    {{- with or .state.terminated .lastState.terminated}}  It has ended with {{.reason}}{{with .message}}: {{.}}{{end}}{{"\n"}}{{end}}
+{{- end}}{{end}}{{end}}
+{{- range .items}}Pod {{.metadata.name}} is {{.status.phase}}.{{"\n"}}
+    {{- range .status.conditions}}{{if and (eq .status "False") .message}}  {{.reason}}: {{.message}}{{"\n"}}{{end}}{{end}}
+    {{- template "containers" .status.initContainerStatuses}}{{template "containers" .status.containerStatuses}}
+{{- end}}'
+    # A volume that cannot be made or mounted, and a pod that is refused, show only here.
+    kubectl get events --namespace proxy-operator --field-selector type=Warning --ignore-not-found
+}
+
+# wait_for_rollout DEPLOYMENT
+wait_for_rollout() {
+    local started=$SECONDS attempted=$SECONDS ended
+    until kubectl rollout status deployment "$1" --namespace proxy-operator --timeout "${quiet_seconds}s" 2>"$work/errors"; do
+        ended=$SECONDS
+        echo "$1 is not ready after $((ended - started)) seconds:"
+        show_reasons "$1"
+        # If kubectl has given up before its timeout, it has another error.
+        if [ "$ended" -lt $((attempted + quiet_seconds)) ] || [ "$ended" -ge $((started + wait_seconds)) ]; then
+            fail "$1 has not become ready. $(cat "$work/errors")"
+        fi
+        attempted=$SECONDS
+    done
+}
+
 install_servers() {
     local installed deployment
     step "Install both servers and a mock cloud"
@@ -84,7 +116,7 @@ install_servers() {
     for deployment in mock-cloud lease-apiserver proxy-operator; do
         # A new image has the same name as the old one, so Kubernetes would keep the old pods.
         [ -z "$installed" ] || kubectl rollout restart deployment "$deployment" --namespace proxy-operator
-        kubectl rollout status deployment "$deployment" --namespace proxy-operator --timeout "${wait_seconds}s"
+        wait_for_rollout "$deployment"
     done
 }
 

@@ -20,6 +20,7 @@ import yaml
 from administration import OwnCluster, own_cluster
 from crawling import REPOSITORY
 from crawling.system import reserve_port, wait_for
+from pod_statuses import container_status, crashing, pods_of, unschedulable, write_status
 
 pytestmark = pytest.mark.group("install")
 
@@ -248,6 +249,34 @@ def test_an_interrupted_run_leaves_nothing_and_a_change_of_context_does_not_matt
     assert result.returncode == 130, result.stdout
     assert "Everything has worked" not in result.stdout
     assert cluster.get("proxyleases,proxycooldowns --all-namespaces")["items"] == []
+
+
+def test_a_long_wait_for_a_pod_shows_the_reasons_of_the_scheduler_and_the_kubelet(
+    laptop: Laptop, tmp_path: Path
+) -> None:
+    """No node runs the pod, so the test writes its status. Its copy of the script waits for seconds, not a minute."""
+    script = laptop.clone / "hack/kind.sh"
+    assert "quiet_seconds=60\n" in script.read_text()
+    script.write_text(script.read_text().replace("quiet_seconds=60\n", "quiet_seconds=2\n"))
+    no_room = "0/1 nodes are available: 1 Insufficient memory."
+    no_image = 'Back-off pulling image "proxy-operator"'
+    statuses = {
+        no_room: unschedulable(no_room),
+        no_image: container_status("mock-cloud", {"waiting": {"reason": "ImagePullBackOff", "message": no_image}}),
+        "the last words": crashing("mock-cloud", "the last words"),
+    }
+    log = tmp_path / "output"
+    with own_cluster(tmp_path) as cluster, log.open("w") as output:
+        shutil.copy(cluster.kubeconfig, laptop.state / "kubeconfig")
+        with subprocess.Popen([script], env=laptop.environment, stdout=output, stderr=output) as process:
+            try:
+                pod = wait_for("the pod", lambda: pods_of(cluster, "mock-cloud"))[0]
+                for reason, status in statuses.items():
+                    write_status(cluster, pod, status)
+                    wait_for(reason, lambda reason=reason: reason in log.read_text())
+            finally:
+                process.terminate()
+    assert "mock-cloud is not ready after" in log.read_text()
 
 
 @pytest.mark.parametrize(
