@@ -20,6 +20,7 @@ start_servers() {
     start_lease_apiserver --lease-ban-after=10s
     # A debug build needs long to parse the CA certificates of the system.
     operator_wrapper=(env "SSL_CERT_FILE=$dir/echo/ca.crt")
+    kubectl create -n proxy-operator -f testing/operator-lease.yaml
     # Only one test waits for the drift poll, which costs processor time during all the others.
     start_operator --no-leader-elect --controllers proxies,autoscalers --namespaces "$namespaces" \
         --allow-proxy-cidrs 127.0.0.0/8 --log-level info,proxy_operator=debug,providers=debug,controller_kit=debug --drift-poll 5s "${mock_cloud_flags[@]}"

@@ -86,6 +86,7 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
     let _server = start_lease_apiserver_with(cluster, "lease-apiserver", "memory").await;
     let env = Environment::on(cluster, "fleet").await;
     let operator = env.operator();
+    env.show_a_leader("proxy-operator");
     let path = program("kubectl-px").await;
     let px = Plugin { env, path };
     for line in [

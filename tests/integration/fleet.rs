@@ -346,8 +346,10 @@ async fn a_drain_warns_of_an_empty_pool_and_one_member_can_be_replaced() {
         "{drained}"
     );
 
+    env.show_a_leader(env.namespace);
     wait_for("the advice for drained members", async || {
-        let (_, text) = shell.try_run("kubectl px doctor --pool eu").await;
+        let doctor = "kubectl px doctor --pool eu --operator-namespace fleet-drain";
+        let (_, text) = shell.try_run(doctor).await;
         text.contains("uncordon it or replace it").then_some(())
     })
     .await;

@@ -80,7 +80,7 @@ async fn in_namespaces_of_its_own() {
     uninstalling_keeps_proxies(&cluster, &mut docs);
     the_step_back_removes_only_the_finalizer_for_logins(&cluster, &mut docs);
     the_chart_can_restrict_the_servers_to_a_namespace(&cluster, &mut docs);
-    the_doctor_shows_how_to_delete_a_namespace_in_an_outage(&cluster);
+    the_runbook_deletes_a_namespace_in_an_outage(&cluster);
     purging_deletes_all_proxies_and_their_machines(&cluster, &mut docs);
     docs.assert_empty();
 }
@@ -469,7 +469,7 @@ fn the_chart_can_restrict_the_servers_to_a_namespace(cluster: &Cluster, docs: &m
     }
 }
 
-fn the_doctor_shows_how_to_delete_a_namespace_in_an_outage(cluster: &Cluster) {
+fn the_runbook_deletes_a_namespace_in_an_outage(cluster: &Cluster) {
     let findings = run(
         cluster,
         "kubectl scale deployment lease-apiserver -n proxy-operator --replicas=0
@@ -483,9 +483,14 @@ fn the_doctor_shows_how_to_delete_a_namespace_in_an_outage(cluster: &Cluster) {
         findings.contains("no namespace of the cluster can be deleted"),
         "{findings}"
     );
-    let way_out = findings
+    assert!(
+        findings.contains("its Deployment has 0 replicas"),
+        "{findings}"
+    );
+    let runbook = crate::docs::read("docs/operate/runbook.md");
+    let way_out = runbook
         .split('`')
-        .find(|part| part.starts_with("kubectl delete"));
+        .find(|part| part.starts_with("kubectl delete apiservice"));
     run(cluster, way_out.unwrap());
     run(
         cluster,

@@ -148,7 +148,7 @@ def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
 def only_a_stopped_operator_causes_a_warning(_: Blocks) -> None:
     assert warnings() == []
     run("kill $(cat ~/proxy-operator/.demo-list/pids/proxy-operator)")
-    wait_for("the warning", lambda: "The operator has no working leader" in warnings())
+    wait_for("the warning", lambda: any("no replica is the leader" in warning for warning in warnings()))
     run(f"{DEMO} LIST=~/proxies.txt")
     assert warnings() == []
 
@@ -228,7 +228,10 @@ def the_job_crawls_with_its_service_account(blocks: Blocks) -> None:
     run(ENV + docker_that_does_nothing + blocks.take("kubectl create namespace"))
     wait_for("the pod of the Job", lambda: get("pods -n shop")["items"])
     pod = get("pods -n shop")["items"][0]
-    (entrypoint,) = re.findall("^ENTRYPOINT (.*)", blocks.take("FROM"), re.MULTILINE)
+    dockerfile = blocks.take("FROM")
+    (entrypoint,) = re.findall("^ENTRYPOINT (.*)", dockerfile, re.MULTILINE)
+    # The image's user can write only to /app, for which the present folder stands. Not even root can write to /proc.
+    home = Path.cwd() if "ENV HOME=/app\n" in dockerfile else Path("/proc")
     command = shlex.join(json.loads(entrypoint) + pod["spec"]["containers"][0]["args"])
     # No kubelet runs the pod, so this gives its command the files and variables that it would have there.
     output = run(f"""{ENV}account=/var/run/secrets/kubernetes.io/serviceaccount
@@ -236,9 +239,10 @@ def the_job_crawls_with_its_service_account(blocks: Blocks) -> None:
         kubectl create token -n shop {pod["spec"]["serviceAccountName"]} >$account/token \
             --bound-object-kind=Pod --bound-object-name={pod["metadata"]["name"]}
         server=$(kubectl config view -o jsonpath='{{.clusters[0].cluster.server}}')
-        env -i HOME=/nonexistent PATH=~/image/bin KUBERNETES_SERVICE_HOST=127.0.0.1 \
+        env -i HOME={home} PATH=~/image/bin KUBERNETES_SERVICE_HOST=127.0.0.1 \
             KUBERNETES_SERVICE_PORT=${{server##*:}} {command}""")
     check_items(output)
+    assert "] ERROR: " not in output
 
 
 def the_commands_for_open_crawls_work(blocks: Blocks) -> None:

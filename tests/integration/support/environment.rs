@@ -232,6 +232,16 @@ impl Environment {
         );
     }
 
+    /// Lets the doctor see a leader in this namespace. It takes an operator that has neither a Lease
+    /// nor a pod for dead.
+    pub(crate) fn show_a_leader(&self, namespace: &str) {
+        let lease = super::repository().join("testing/operator-lease.yaml");
+        kubectl(
+            self.cluster,
+            &["create", "-n", namespace, "-f", lease.to_str().unwrap()],
+        );
+    }
+
     /// Starts an operator without leader election.
     pub(crate) fn operator(&self) -> Operator {
         self.operator_with(&["--no-leader-elect"])

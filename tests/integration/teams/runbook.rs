@@ -33,6 +33,10 @@ const ROLES: &[(&str, &str)] = &[
 /// The beginning of each command, and what it must print. The teams' namespaces and their site
 /// show that it has not silently left their part out. The first match counts.
 const ANSWERS: &[(&str, &[&str])] = &[
+    (
+        "kubectl px doctor -n proxy-operator",
+        &["can read its store"],
+    ),
     ("kubectl px doctor -n", &["pool fleet/dc grants leases"]),
     ("kubectl px doctor PROXY", &["HOLDERS", "news-team"]),
     ("kubectl px doctor", &["grants leases", "EVENTS"]),
@@ -56,10 +60,6 @@ const ANSWERS: &[(&str, &[&str])] = &[
         &["night", "State:", "example.com"],
     ),
     ("kubectl scale", &["dc scaled"]),
-    (
-        "kubectl get pods",
-        &["No resources found in proxy-operator"],
-    ),
     ("kubectl px history ADDRESS", &["dc-"]),
     ("kubectl px history", &["Preempted"]),
     (

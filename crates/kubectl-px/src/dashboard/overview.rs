@@ -17,7 +17,7 @@ use super::question::Question;
 use super::sites::{self, PoolAtSite};
 use super::{key, proxies};
 use crate::autoscaler::why;
-use crate::doctor::unreadable_object;
+use crate::doctor::{is_operator_down, unreadable_object};
 use crate::finding::{Finding, Level};
 use crate::summary::Summaries;
 
@@ -46,7 +46,7 @@ impl<'a> Overview<'a> {
         ];
         let unreadable = unreadable.into_iter().flatten().cloned();
         let mut findings: Vec<_> = unreadable.map(unreadable_object).collect();
-        findings.extend(snapshot.fleet().check());
+        findings.extend(snapshot.fleet().check(is_operator_down(requested)));
         findings.extend_from_slice(requested);
 
         let waiters = leases::waiters(&snapshot.pending.objects);
@@ -104,6 +104,7 @@ impl<'a> Overview<'a> {
             "pools": self.pools,
             "machinesWithoutPool": without_pool.count(),
             "waiters": self.waiters,
+            "isOperatorDown": is_operator_down(&self.findings),
             "hasProxies": self.proxies > 0,
             "hasActiveLeases": slots.any(|slots| slots.active > 0),
         })

@@ -155,6 +155,22 @@ fn page(snapshot: &Snapshot) -> Value {
     Overview::new(snapshot, &[]).render(&[], "fleet")
 }
 
+#[test]
+fn a_dead_operator_is_the_first_problem_and_makes_the_health_unknown() {
+    use crate::finding::{Finding, Level, Topic};
+    let dead = Finding::new(Level::Fail, "proxy-operator", "no leader").about(Topic::Operator, []);
+    let snapshot = fleet();
+    assert_eq!(page(&snapshot)["isOperatorDown"], false);
+    let page = Overview::new(&snapshot, &[dead]).render(&[], "fleet");
+    assert_eq!(page["isOperatorDown"], true);
+    assert_eq!(page["problems"][0]["cause"], "no leader");
+    assert!(
+        page["notes"]
+            .to_string()
+            .contains("their health is unknown")
+    );
+}
+
 /// The tiles of a site's exits.
 fn exits(snapshot: &Snapshot, site: &str) -> Vec<Value> {
     let rows = proxies::rows(snapshot);

@@ -57,6 +57,32 @@ pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding
     findings
 }
 
+/// Like [`check_fleet`], for objects that a dead operator has left behind.
+pub(super) fn check_last_known(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
+    let mut findings = check_fleet(proxies, pools);
+    let readiness = check_readiness(proxies);
+    findings.retain(|finding| *finding != readiness);
+    mark_last_known(&mut findings);
+    let ready = proxies
+        .iter()
+        .filter(|it| present_phase(it) == Phase::Ready);
+    let message = format!(
+        "their health is unknown while the operator is down. Before that, {} of {} were ready",
+        ready.count(),
+        proxies.len()
+    );
+    let unknown = Finding::new(Level::Note, "proxies", message);
+    findings.insert(0, unknown.about(Topic::Unchecked, []));
+    findings
+}
+
+/// Says in each finding that it comes from a status that nobody updates.
+pub(super) fn mark_last_known(findings: &mut [Finding]) {
+    for finding in findings {
+        finding.message.insert_str(0, "last known: ");
+    }
+}
+
 /// Counts the ready proxies. Those that somebody has cordoned or drained are worth only a note, as
 /// long as another one is ready.
 fn check_readiness(proxies: &[Proxy]) -> Finding {

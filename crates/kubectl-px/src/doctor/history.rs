@@ -14,6 +14,8 @@ use crate::listing::Listing;
 use crate::session::Session;
 
 const MAX_EVENTS: usize = 10;
+/// The line below the headline of a proxy or a pool while the operator is down.
+pub(super) const OUTDATED: &str = "The operator is down, so the phases, probes and conditions below are only the last ones known.\n";
 
 /// Returns the last events of an object, the newest last; none if the user may not list events.
 pub(super) async fn read_events(session: &Session, object: &impl ResourceExt) -> Vec<Event> {

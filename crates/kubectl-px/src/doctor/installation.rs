@@ -1,5 +1,5 @@
 //! `kubectl px doctor` without a name: checks the APIService, the store of lease-apiserver, and the
-//! operator's leader and admin endpoint. [`fleet_survey`] adds the proxies and pools.
+//! operator with its admin endpoint. [`fleet_survey`] adds the proxies and pools.
 
 mod autoscalers;
 mod crawls;
@@ -8,20 +8,19 @@ mod opening;
 
 use crawl_api::names;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
-use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kube::Api;
 use kube::api::ListParams;
-use runtime_kit::shell;
-use runtime_kit::{Clock, SystemClock, chain};
+use runtime_kit::chain;
 
 pub(crate) use self::fleet_survey::Fleet;
 use self::fleet_survey::examine_fleet;
 use super::admin_api::{self, AdminApi};
-use super::admission;
+use super::operator::{self, how_to_connect, is_operator_down};
+use super::{admission, workload};
 use crate::error::Error;
 use crate::finding::{Finding, Level, Remedy, Topic, worst_level};
+use crate::secret_bindings::LEASE_APISERVER;
 use crate::session::Session;
 
 /// Runs all checks of the installation. With `all_namespaces`, they cover all that the user may
@@ -33,7 +32,14 @@ pub(crate) async fn check(
     operator_url: Option<&str>,
 ) -> Result<Vec<Finding>, Error> {
     let (mut findings, can_lease) = Box::pin(check_servers(session, operator_namespace)).await;
-    let fleet = examine_fleet(session, all_namespaces, operator_namespace, can_lease);
+    let is_outdated = is_operator_down(&findings);
+    let fleet = examine_fleet(
+        session,
+        all_namespaces,
+        operator_namespace,
+        can_lease,
+        is_outdated,
+    );
     findings.extend(Box::pin(fleet).await?);
     if can_lease {
         findings.extend(Box::pin(crawls::check_crawls(session, all_namespaces)).await);
@@ -48,19 +54,45 @@ pub(crate) async fn check_servers(
     session: &Session,
     operator_namespace: &str,
 ) -> (Vec<Finding>, bool) {
-    let mut findings = vec![
-        read_api_service(session).await,
-        read_lease_store(session).await,
-    ];
-    for finding in findings.iter_mut().filter(|it| !it.is_unchecked()) {
-        finding.topic = Topic::LeaseApi;
-    }
+    let mut findings = Box::pin(check_lease_api(session, operator_namespace)).await;
     let admission = admission::read(session).await;
     // This is decided before the leader's finding is added, because leases are granted without it.
     let can_lease = worst_level(&findings).max(worst_level(&admission)) < Level::Fail;
-    findings.push(read_leader(session, operator_namespace).await);
+    findings.extend(Box::pin(operator::check(session, operator_namespace)).await);
     findings.extend(admission);
     (findings, can_lease)
+}
+
+/// The findings about the two servers that matter for a single pool or proxy: why one is dead, or
+/// that this could not be checked.
+pub(super) async fn find_dead_servers(session: &Session, operator_namespace: &str) -> Vec<Finding> {
+    let mut findings = Box::pin(check_lease_api(session, operator_namespace)).await;
+    findings.retain(|finding| finding.subject == LEASE_APISERVER);
+    findings.extend(Box::pin(operator::check(session, operator_namespace)).await);
+    findings.retain(|finding| finding.level > Level::Ok);
+    findings
+}
+
+/// Puts the causes of a dead server before their effects, and gives all failures this topic. If a
+/// cause is known, its remedy replaces the guesses of the effects.
+pub(super) fn explained_by(
+    causes: Vec<Finding>,
+    mut effects: Vec<Finding>,
+    topic: Topic,
+) -> Vec<Finding> {
+    let (mut findings, notes): (Vec<_>, Vec<_>) =
+        causes.into_iter().partition(|it| it.level == Level::Fail);
+    if !findings.is_empty() {
+        for effect in effects.iter_mut().filter(|it| it.level == Level::Fail) {
+            effect.remedy = Some("remove the cause above".into());
+        }
+    }
+    findings.extend(effects);
+    findings.extend(notes);
+    for finding in findings.iter_mut().filter(|it| !it.is_unchecked()) {
+        finding.topic = topic;
+    }
+    findings
 }
 
 pub(crate) fn unreadable_object(message: String) -> Finding {
@@ -68,11 +100,22 @@ pub(crate) fn unreadable_object(message: String) -> Finding {
         .remedy("correct the field with kubectl edit, see docs/reference/conditions.md")
 }
 
-async fn read_api_service(session: &Session) -> Finding {
-    match session.lease_api_service().await {
+/// Checks the APIService and the store, and finds the cause if one of them fails.
+async fn check_lease_api(session: &Session, operator_namespace: &str) -> Vec<Finding> {
+    let service = session.lease_api_service().await;
+    let registration = match &service {
         Ok(service) => check_api_service(service.as_ref()),
-        Err(error) => not_readable("APIService", &error),
+        Err(error) => not_readable("APIService", error),
+    };
+    let effects = vec![registration, read_lease_store(session).await];
+    let mut causes = Vec::new();
+    // Without an APIService, the server cannot start, so its pods would only mislead.
+    if worst_level(&effects) == Level::Fail && !matches!(service, Ok(None)) {
+        let session = session.in_namespace(operator_namespace);
+        let pods = Box::pin(workload::read_pods(&session, LEASE_APISERVER)).await;
+        causes = Box::pin(workload::find_causes(&session, LEASE_APISERVER, pods)).await;
     }
+    explained_by(causes, effects, Topic::LeaseApi)
 }
 
 /// Checks that lease-apiserver can read its store, by listing one ProxyEndpoint.
@@ -88,43 +131,7 @@ async fn read_lease_store(session: &Session) -> Finding {
     }
 }
 
-/// Checks that a replica of the operator is the leader. The `Lease` here is Kubernetes' own, for
-/// leader election.
-async fn read_leader(session: &Session, namespace: &str) -> Finding {
-    match read_leader_lease(session, namespace).await {
-        Ok(lease) => check_leader(lease.as_ref(), namespace, SystemClock::new().now()),
-        Err(error) => not_readable("proxy-operator", &error),
-    }
-}
-
-async fn read_leader_lease(session: &Session, namespace: &str) -> Result<Option<Lease>, Error> {
-    let leases: Api<Lease> = Api::namespaced(session.client.clone(), namespace);
-    let lease = session.request("get", async || leases.get_opt("proxy-operator").await);
-    lease.await
-}
-
-/// Returns the advice on how to reach the admin endpoint of the operator's leader.
-pub(super) async fn how_to_connect(session: &Session, namespace: &str) -> String {
-    let lease = read_leader_lease(session, namespace).await.ok().flatten();
-    let leader = lease.and_then(|lease| lease.spec?.holder_identity);
-    let target = match leader.filter(|leader| !leader.is_empty()) {
-        Some(leader) => format!("pod/{}", pod_of(&leader)),
-        None => "deployment/proxy-operator".to_owned(),
-    };
-    format!(
-        "add --operator-url http://127.0.0.1:8081 while this runs: kubectl port-forward -n {} {} 8081",
-        shell::word(namespace),
-        shell::word(&target)
-    )
-}
-
-/// Returns the pod of a leader, whose identity is the name of its pod, an underscore and a random
-/// suffix.
-fn pod_of(identity: &str) -> &str {
-    identity.split_once('_').map_or(identity, |(pod, _)| pod)
-}
-
-fn not_readable(subject: &str, error: &Error) -> Finding {
+pub(super) fn not_readable(subject: &str, error: &Error) -> Finding {
     if error.is_forbidden() {
         return not_allowed(subject, "read its state");
     }
@@ -170,60 +177,15 @@ fn check_api_service(service: Option<&APIService>) -> Finding {
                      can be deleted: {reason}: {message}"
                 ),
             )
-            // The delete command is not offered for copying, as `Remedy::run` would do, because it
-            // mends nothing and ends running crawls.
-            .remedy(format!(
-                "check that lease-apiserver runs, that its Service selects it, and that no network policy or \
-                 firewall blocks kube-apiserver. If a namespace cannot wait, read \
-                 docs/operate/runbook.md#the-lease-api-is-down and run `kubectl delete apiservice {name}`"
-            ))
+            .remedy(
+                "check that the Service of lease-apiserver selects its pod, and that no network policy or \
+                 firewall blocks kube-apiserver. See docs/operate/runbook.md#the-lease-api-is-down",
+            )
         },
         None => Finding::new(
             Level::Warn,
             "APIService",
             format!("kube-apiserver has not checked {name} yet"),
-        ),
-    }
-}
-
-/// The age of its Lease at which the leader counts as dead. It renews every few seconds, but its clock may differ from ours.
-const LEADER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
-
-fn check_leader(lease: Option<&Lease>, namespace: &str, now: Timestamp) -> Finding {
-    let subject = "proxy-operator";
-    let spec = lease.and_then(|lease| lease.spec.as_ref());
-    let holder = spec.and_then(|spec| spec.holder_identity.as_deref());
-    let Some(holder) = holder.filter(|holder| !holder.is_empty()) else {
-        return Finding::new(
-            Level::Warn,
-            subject,
-            format!("no replica is the leader: the Lease proxy-operator in namespace {namespace} has no holder"),
-        )
-        .remedy(
-            "start proxy-operator, or set its namespace with --operator-namespace. If it runs with --no-leader-elect, remove \
-             that flag: only the Lease shows that it is running",
-        );
-    };
-    let renewed = spec
-        .and_then(|spec| spec.renew_time.as_ref())
-        .map(|time| time.0);
-    match renewed {
-        Some(renewed) if now.duration_since(renewed) <= LEADER_TIMEOUT => {
-            Finding::new(Level::Ok, subject, format!("{holder} is the leader"))
-        },
-        Some(renewed) => Finding::new(
-            Level::Fail,
-            subject,
-            format!("the leader {holder} has not renewed its Lease since {renewed}, so nothing is reconciled"),
-        )
-        .remedy(Remedy::run(
-            "check that the operator runs, and look at its log",
-            format!("kubectl get pods -n {}", shell::word(namespace)),
-        )),
-        None => Finding::new(
-            Level::Warn,
-            subject,
-            format!("the leader {holder} has never renewed its Lease"),
         ),
     }
 }

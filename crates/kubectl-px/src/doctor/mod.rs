@@ -12,10 +12,12 @@ mod installation;
 mod leasing;
 mod machines;
 mod next_step;
+mod operator;
 mod pool;
 mod pool_step;
 mod proxy;
 mod surge;
+mod workload;
 
 use std::net::IpAddr;
 use std::process::ExitCode;
@@ -25,10 +27,11 @@ use crawl_api::lease::PoolRef;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use serde_json::Value;
 
-use self::installation::not_allowed;
 pub(crate) use self::installation::{Fleet, check_servers, unreadable_object};
+use self::installation::{find_dead_servers, not_allowed};
 pub(crate) use self::leasing::grants_leases;
 pub(crate) use self::next_step::next_proxy_step;
+pub(crate) use self::operator::is_operator_down;
 pub(crate) use self::surge::surge_warning;
 use crate::error::Error;
 use crate::existing::enumerate;
@@ -118,6 +121,11 @@ impl Doctor {
         Ok(DoctorReport::of(&findings))
     }
 
+    async fn find_dead_servers(&self, session: &Session) -> Vec<Finding> {
+        let operator_namespace = self.operator_namespace.find(session).await;
+        Box::pin(find_dead_servers(session, &operator_namespace)).await
+    }
+
     async fn examine_pool(&self, session: &Session, pool: &PoolRef) -> Result<DoctorReport, Error> {
         let namespace = pool.namespace.as_deref().unwrap_or(&session.namespace);
         // The namespaces from which to try a lease, the likeliest first.
@@ -128,15 +136,19 @@ impl Doctor {
         let pool_session = session.in_namespace(namespace);
         let name = &pool.name;
         match Box::pin(pool::read(&pool_session, name, &lease_namespaces)).await {
-            Ok(state) => Ok(DoctorReport {
-                text: state.render(),
-                json: state.to_json(),
-                level: finding::worst_level(&state.findings()),
-            }),
+            Ok(state) => {
+                let state = state.with_servers(self.find_dead_servers(&pool_session).await);
+                Ok(DoctorReport {
+                    text: state.render(),
+                    json: state.to_json(),
+                    level: finding::worst_level(&state.findings()),
+                })
+            },
             Err(error) if error.is_forbidden() => {
                 // A crawler may not read the pool, but it can still try a lease.
                 Box::pin(session.require_pool(pool)).await?;
-                let mut findings = vec![not_allowed("pool", "read the pool and its proxies")];
+                let mut findings = self.find_dead_servers(session).await;
+                findings.push(not_allowed("pool", "read the pool and its proxies"));
                 findings.extend(
                     Box::pin(pool::check_leases(&pool_session, name, &lease_namespaces)).await,
                 );
@@ -156,6 +168,7 @@ impl Doctor {
         let operator_namespace = self.operator_namespace.find(session).await;
         match Box::pin(proxy::read(session, name, &operator_namespace, url)).await {
             Ok(state) => {
+                let state = state.with_servers(self.find_dead_servers(session).await);
                 return Ok(DoctorReport {
                     text: state.render(),
                     json: state.to_json(),
@@ -165,11 +178,10 @@ impl Doctor {
             Err(error) if error.is_forbidden() => {
                 // A crawler may not read the Proxy, but it may read its ProxyEndpoint.
                 if let Ok(endpoint) = session.get::<ProxyEndpoint>(name).await {
-                    let hidden = not_allowed("proxy", "read the Proxy");
-                    return Ok(DoctorReport::of(&[
-                        hidden,
-                        leasing::check_endpoint(&endpoint),
-                    ]));
+                    let mut findings = self.find_dead_servers(session).await;
+                    findings.push(not_allowed("proxy", "read the Proxy"));
+                    findings.push(leasing::check_endpoint(&endpoint));
+                    return Ok(DoctorReport::of(&findings));
                 }
             },
             Err(error) if error.is_object_missing() => {},

@@ -31,6 +31,17 @@ pub(crate) struct NextStep {
     pub(crate) at: Option<Timestamp>,
 }
 
+impl NextStep {
+    /// The remedy for a dead server among these findings. It comes before any other step.
+    pub(super) fn for_dead_server(servers: &[Finding]) -> Option<Self> {
+        let mut failures = servers
+            .iter()
+            .filter(|finding| finding.level == Level::Fail);
+        let remedy = failures.find_map(|finding| finding.remedy.clone())?;
+        Some(next(remedy, None))
+    }
+}
+
 /// Builds a step. `at` is the time at which it happens, if that is known.
 fn next(action: impl Into<Remedy>, at: Option<Timestamp>) -> NextStep {
     NextStep {

@@ -17,10 +17,11 @@ use serde_json::{Value, json};
 
 use super::deletion::{is_deleting, present_phase};
 use super::dry_run::{self, DryRunOutcome};
-use super::fleet::check_fallback_budgets;
-use super::history::{read_events, render_history};
+use super::fleet::{check_fallback_budgets, mark_last_known};
+use super::history::{OUTDATED, read_events, render_history};
 use super::leasing;
 use super::next_step::{NextStep, next_proxy_step};
+use super::operator::is_operator_down;
 use super::pool_step::{check_pool, next_pool_step};
 use crate::error::Error;
 use crate::finding::{self, Finding, Scope};
@@ -33,7 +34,7 @@ use crate::session::Session;
 pub(crate) struct PoolState {
     pool: ProxyPool,
     members: Vec<Proxy>,
-    /// What `kubectl px doctor` without a name would find for the pool and its members.
+    /// What `kubectl px doctor` without a name would find for the servers, the pool and its members.
     problems: Vec<Finding>,
     /// Whether the pool grants leases, and warnings about what its traffic may cost.
     leases: Vec<Finding>,
@@ -121,6 +122,16 @@ impl PoolState {
         }
     }
 
+    /// Adds the findings about the servers, which come before all others.
+    pub(super) fn with_servers(mut self, servers: Vec<Finding>) -> Self {
+        if is_operator_down(&servers) {
+            mark_last_known(&mut self.problems);
+        }
+        self.next = NextStep::for_dead_server(&servers).unwrap_or(self.next);
+        self.problems.splice(..0, servers);
+        self
+    }
+
     pub(crate) fn findings(&self) -> Vec<Finding> {
         self.leases.iter().chain(&self.problems).cloned().collect()
     }
@@ -139,6 +150,13 @@ impl PoolState {
             (Some(_), Some(status)) => status.desired_replicas,
             _ => pool.replicas(),
         };
+        if is_operator_down(&self.problems) {
+            let members = count(desired, "member");
+            return format!(
+                "health unknown, last known with {} of {members} ready",
+                ready.count()
+            );
+        }
         let members_are = if desired == 1 {
             "member is"
         } else {
@@ -157,11 +175,15 @@ impl PoolState {
             next,
         } = self;
         let mut text = format!(
-            "proxypool.{}/{}, {}\n\nMEMBERS\n",
+            "proxypool.{}/{}, {}\n",
             names::GROUP,
             pool.name_any(),
             self.headline()
         );
+        if is_operator_down(problems) {
+            text.push_str(OUTDATED);
+        }
+        text.push_str("\nMEMBERS\n");
         text.push_str(&render_members(members));
         for (title, findings) in [("FINDINGS", problems), ("LEASES", leases)] {
             if !findings.is_empty() {
@@ -181,6 +203,7 @@ impl PoolState {
         json!({
             "pool": self.pool,
             "members": self.members,
+            "isStatusOutdated": is_operator_down(&self.problems),
             "findings": finding::to_json(&self.findings())["findings"],
             "events": self.events,
             "next": {"action": self.next.action.to_string(), "at": self.next.at},

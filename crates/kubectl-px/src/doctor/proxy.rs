@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 
 use super::admin_api::{self, AdminApi};
 use super::deletion::present_phase;
-use super::fleet::{check_access, check_templates};
-use super::history::{read_events, render_history};
+use super::fleet::{check_access, check_templates, mark_last_known};
+use super::history::{OUTDATED, read_events, render_history};
 use super::holders::Holders;
-use super::installation::how_to_connect;
 use super::next_step::{NextStep, next_proxy_step};
+use super::operator::{how_to_connect, is_operator_down};
 use super::{dry_run, leasing, machines};
 use crate::error::Error;
 use crate::finding::{self, Finding, Scope};
@@ -39,7 +39,8 @@ pub(crate) struct ProxyState {
     live: Option<Result<ProxyView, String>>,
     /// The advice on how to set `--operator-url`, which is shown without it.
     how_to_connect: String,
-    /// Whether lease-apiserver cannot use its credentials, clients need none, or its template is old.
+    /// Whether a server is dead, lease-apiserver cannot use the proxy's credentials, clients need
+    /// none, or its template is old.
     findings: Vec<Finding>,
     next: NextStep,
 }
@@ -130,16 +131,28 @@ fn or_none(what: &str, value: Option<String>) -> String {
 }
 
 impl ProxyState {
+    /// Adds the findings about the servers, which come before all others.
+    pub(super) fn with_servers(mut self, servers: Vec<Finding>) -> Self {
+        if is_operator_down(&servers) {
+            mark_last_known(&mut self.findings);
+        }
+        self.next = NextStep::for_dead_server(&servers).unwrap_or(self.next);
+        self.findings.splice(..0, servers);
+        self
+    }
+
     pub(crate) fn findings(&self) -> &[Finding] {
         &self.findings
     }
 
     pub(crate) fn render(&self) -> String {
-        let mut text = format!(
-            "{}, {}\n\n",
-            qualified_name(&self.proxy),
-            present_phase(&self.proxy).as_str()
-        );
+        let name = qualified_name(&self.proxy);
+        let phase = present_phase(&self.proxy).as_str();
+        let mut text = if is_operator_down(&self.findings) {
+            format!("{name}, health unknown, last known as {phase}\n{OUTDATED}\n")
+        } else {
+            format!("{name}, {phase}\n\n")
+        };
         text.push_str(&render_columns(&self.columns()));
         let live = match &self.live {
             None => format!(
@@ -269,6 +282,7 @@ impl ProxyState {
             "live": live,
             "liveError": live_error,
             "proxy": self.proxy,
+            "isStatusOutdated": is_operator_down(&self.findings),
             "findings": finding::to_json(&self.findings)["findings"],
             "endpoint": endpoint,
             "endpointError": endpoint_error,

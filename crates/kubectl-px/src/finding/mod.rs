@@ -42,6 +42,8 @@ impl Level {
 pub(crate) enum Topic {
     /// Whether lease-apiserver answers.
     LeaseApi,
+    /// Whether the operator works.
+    Operator,
     RejectedCredentials,
     /// Calls to a cloud fail for another reason than its credentials.
     Provider,

@@ -334,7 +334,7 @@ async fn a_drain_waits_for_the_status_or_its_timeout(
     status
 }
 
-/// Leaves us-1 with an exceeded quota and a withheld action.
+/// Leaves us-1 with an exceeded quota and a withheld action, and the Lease of an operator.
 async fn the_doctor_examines_one_proxy(cluster: &Cluster, api: &Api<Proxy>, ready: &ProxyStatus) {
     let failing = with_condition(
         ready,
@@ -351,6 +351,28 @@ async fn the_doctor_examines_one_proxy(cluster: &Cluster, api: &Api<Proxy>, read
         None,
     );
     write_status(api, "us-1", &failing).await;
+    let (text, _) = fails(cluster, &["doctor", "us-1"]);
+    assert!(
+        text.contains("health unknown, last known as Ready"),
+        "{text}"
+    );
+    assert!(text.contains("NEXT\ninstall it"), "{text}");
+    let (text, _) = fails(cluster, &["doctor"]);
+    assert!(text.contains("no replica is the leader"), "{text}");
+    assert!(text.contains("last known: "), "{text}");
+    assert!(!text.contains("are ready"), "{text}");
+
+    let lease = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../testing/operator-lease.yaml"
+    );
+    for args in [
+        ["create", "namespace", "proxy-operator", "-o=name"],
+        ["create", "-n=proxy-operator", "-f", lease],
+    ] {
+        let output = cluster.kubectl(&args).expect("kubectl runs");
+        assert!(output.status.success(), "{output:?}");
+    }
     let text = succeeds(cluster, &["doctor", "us-1"]);
     for part in [
         "OBJECT",
@@ -376,12 +398,12 @@ async fn the_doctor_examines_one_proxy(cluster: &Cluster, api: &Api<Proxy>, read
     );
 }
 
-/// Neither lease-apiserver nor the operator runs.
+/// No lease-apiserver runs.
 fn the_doctor_examines_the_installation(cluster: &Cluster) {
     let (text, stderr) = fails(cluster, &["doctor"]);
     for part in [
         "FAIL  APIService",
-        "no replica is the leader",
+        "test is the leader",
         "QuotaExceeded: default/us-1",
         "MassExternalDeletion: default/us-1",
         "find out who deleted the instances",

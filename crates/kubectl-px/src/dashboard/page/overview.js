@@ -4,7 +4,7 @@
 import { sparkline } from "./chart.js";
 import { h } from "./dom.js";
 import { sites } from "./sites.js";
-import { answerText, badge, bar, card, copyable, count, coverageGap, coverageNote, covers, empty, exactly, figure, fullName, href, isRead, link, machineCost, missing, money, none, note, notices, number, percent, rate, remedy, sum, table, toneOf, unreadNamespace, whyLink } from "./widgets.js";
+import { answerText, badge, bar, card, copyable, count, coverageGap, coverageNote, covers, empty, exactly, figure, fullName, href, isRead, lastKnown, link, machineCost, missing, money, none, note, notices, number, percent, rate, remedy, sum, table, toneOf, unreadNamespace, whyLink } from "./widgets.js";
 
 const MAX_UNFOLDED_PROBLEMS = 6;
 /** The chart of the refused share has a scale of at least 20 %, so that a few refusals look small. */
@@ -195,6 +195,7 @@ function pools(data) {
   const ofDemand = (cell) => (pool) => (pool.demand ? cell(pool.demand, pool) : missing(leasedemands, pool.namespace));
   const members = ({ members, demand, namespace }) => [
     members ? `${number(members.ready)} of ${number(members.desired)}` : missing(proxypools, namespace),
+    members && lastKnown(data),
     note(Object.entries(demand?.notLeasable ?? {}).map(([reason, proxies]) => `${proxies} ${reason}`).join(", ")),
   ];
   const zonesAndUpdate = ({ members }) => {

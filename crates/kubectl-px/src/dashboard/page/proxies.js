@@ -1,7 +1,7 @@
 // The view Proxies: a table of all proxies, each with its state, the reason for it, and its machine.
 
 import { h } from "./dom.js";
-import { COOLDOWNS, badge, bar, card, count, duration, empty, exactTime, exactly, filterBox, fullName, href, link, longTable, missing, none, note, notices, poolName, relative, remedy } from "./widgets.js";
+import { COOLDOWNS, badge, bar, card, count, duration, empty, exactTime, exactly, filterBox, fullName, href, lastKnown, link, longTable, missing, none, note, notices, poolName, relative, remedy } from "./widgets.js";
 
 // The colour of each state. Any other state is shown as a warning.
 const TONES = {
@@ -19,6 +19,8 @@ const tone = (proxy) => TONES[state(proxy)] ?? "warn";
 // `health.condition` is the condition that explains the state. It is Provisioned only if the machine has trouble.
 const hasProvisioningTrouble = ({ health }) => health?.condition?.type === "Provisioned";
 const isExternal = ({ health, machine }) => Boolean(health) && !machine;
+/** A state that a dead operator has left behind gets no colour. */
+const shownTone = (proxy, { isOperatorDown }) => (isOperatorDown ? "plain" : tone(proxy));
 const hasCooldown = ({ cooldowns }) => Object.keys(cooldowns).length > 0;
 /** A proxy in a good state still ranks as plain if its machine has trouble, it accepts no leases, or it has a cooldown. */
 function rank(proxy) {
@@ -47,7 +49,7 @@ function cooldownNotes({ cooldowns }, data) {
 export function proxies(data, { fleet }) {
   const all = fleet?.proxies ?? [];
   const chip = (name, inState, color) => link("proxies", name, badge(color, count(inState.length, name, name)));
-  const states = [...Map.groupBy(all, state)].map(([name, inState]) => chip(name, inState, tone(inState[0])));
+  const states = [...Map.groupBy(all, state)].map(([name, inState]) => chip(name, inState, shownTone(inState[0], data)));
   const cooling = all.filter(hasCooldown);
   const tools = h("div.tools", filterBox(), h("div.chips", states, cooling.length > 0 && chip(IN_COOLDOWN, cooling, "warn")));
   return card("Proxies", tools, fleet ? content(data, all) : h("p.empty", "Reading the proxies …"));
@@ -86,7 +88,7 @@ function content(data, all) {
   const pool = (proxy) => (proxy.pool ? poolName(proxy) : `${proxy.namespace}, no pool`);
   const columns = [
     { title: "Proxy", kind: "name", cell: (proxy) => [proxy.name, note(pool(proxy), isExternal(proxy) && [" · ", "External"]), proxy.address && note(proxy.address)], sort: fullName },
-    { title: "State", cell: (proxy) => h("div.chips", badge(tone(proxy), state(proxy)), hasCooldown(proxy) && badge("warn", IN_COOLDOWN)), sort: state },
+    { title: "State", cell: (proxy) => [h("div.chips", badge(shownTone(proxy, data), state(proxy)), hasCooldown(proxy) && badge("warn", IN_COOLDOWN)), lastKnown(data)], sort: state },
     { title: "Reason", kind: "wide", cell: (proxy) => [reason(proxy), cooldownNotes(proxy, data)], sort: (proxy) => proxy.health?.condition?.reason },
     ...(all.some((proxy) => proxy.machine) ? machineColumns : []),
     { title: "Exit IP", kind: "nowrap", cell: (proxy) => [proxy.exitIP ?? none(), note(proxy.health?.country)], sort: (proxy) => proxy.exitIP },

@@ -160,6 +160,9 @@ export function empty(text, ...accesses) {
   return read.length > 0 && h("p.empty", only ? `${text} in namespace ${only}.` : `${text}.`);
 }
 
+/** The note beside the health of a proxy or a pool while nobody updates it. */
+export const lastKnown = ({ isOperatorDown }) => isOperatorDown && note("last known, the operator is down");
+
 /** The words that say whose traffic a figure has, unless it has that of all namespaces. */
 export const coverageNote = ({ label }) => label && h("span.note.partial", label);
 

@@ -14,7 +14,7 @@ use kube::api::ListParams;
 use super::autoscalers::check_profiles;
 use super::opening::check_namespaces;
 use super::{not_allowed, not_readable, unreadable_object};
-use crate::doctor::fleet::check_fleet;
+use crate::doctor::fleet::{check_fleet, check_last_known};
 use crate::doctor::{dry_run, leasing};
 use crate::error::Error;
 use crate::existing::NamespacedKind;
@@ -35,11 +35,16 @@ pub(crate) struct Fleet<'a> {
 }
 
 impl Fleet<'_> {
-    /// The findings that follow from the objects alone.
-    pub(crate) fn check(&self) -> Vec<Finding> {
+    /// The findings that follow from the objects alone. With `is_outdated`, no operator updates them.
+    pub(crate) fn check(&self, is_outdated: bool) -> Vec<Finding> {
         let mut findings = Vec::new();
         if let Some(proxies) = self.proxies {
-            findings.extend(check_fleet(proxies, self.pools));
+            let check = if is_outdated {
+                check_last_known
+            } else {
+                check_fleet
+            };
+            findings.extend(check(proxies, self.pools));
             findings.extend(check_probe_costs(self.pools, proxies));
         }
         findings.extend(self.sites.iter().filter_map(escaped_ceiling));
@@ -73,12 +78,14 @@ impl Fleet<'_> {
     }
 }
 
-/// Checks all proxies and pools. `can_lease` is false if another finding already says why no pool grants a lease.
+/// Checks all proxies and pools. `can_lease` is false if another finding already says why no pool grants a lease,
+/// and `is_outdated` is true if one says that the operator is down.
 pub(super) async fn examine_fleet(
     session: &Session,
     all_namespaces: bool,
     operator_namespace: &str,
     can_lease: bool,
+    is_outdated: bool,
 ) -> Result<Vec<Finding>, Error> {
     let mut lister = Lister {
         session,
@@ -124,7 +131,7 @@ pub(super) async fn examine_fleet(
         sites: &sites,
         scalers: &scalers,
     };
-    findings.extend(fleet.check());
+    findings.extend(fleet.check(is_outdated));
     if !may_list_proxies {
         findings.push(not_allowed("proxies", "list them"));
     }
