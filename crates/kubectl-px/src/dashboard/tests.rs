@@ -603,7 +603,7 @@ fn each_problem_that_the_doctor_finds_has_a_card_with_its_words() {
     snapshot.pools = part([pool(&spec, &[])]);
     let mut of_doctor: Vec<_> = snapshot
         .fleet()
-        .check()
+        .check(false)
         .into_iter()
         .filter(|finding| finding.level >= Level::Warn)
         .map(|finding| finding.message)
