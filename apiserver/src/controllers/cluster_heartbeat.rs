@@ -1,8 +1,8 @@
-//! Regularly asks kube-apiserver for the revision of the cluster and tries a write to the store. It reacts to two things
-//! that no watch reports.
+//! Regularly asks kube-apiserver for the revision of the cluster, sends a request to the lease API through it, and tries a
+//! write to the store. It reacts to two things that no watch reports.
 //!
-//! - kube-apiserver does not answer, or the store accepts no write. A renewal needs both, so no lease expires during such
-//!   an *outage*.
+//! - kube-apiserver does not answer, it does not reach the lease API, or the store accepts no write. A renewal needs all
+//!   three, so no lease expires during such an *outage*.
 //! - The revision goes back, because the cluster's etcd was restored. Running watches then miss changes, so the process stops.
 //!
 //! After an outage, a lease gets twice the length of the outage, up to its ttl. With a whole new ttl, frequent short
@@ -13,6 +13,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::ListParams;
 use kube::core::PartialObjectMeta;
@@ -28,7 +29,7 @@ use crate::storage;
 /// The shortest time between two requests.
 const INTERVAL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A longer silence is an outage. Holders renew after a third of the ttl, so even the shortest lease has more time left than this.
+/// A longer silence is an outage. Holders renew a short lease after a third of its ttl, so it always has more time left than this.
 const MAX_SILENCE: Duration = Duration::from_secs(6);
 /// The longest time between two requests.
 const MAX_PAUSE: Duration = Duration::from_secs(20);
@@ -99,14 +100,18 @@ fn is_unavailable(error: &kube::Error) -> bool {
 impl ControllerContext {
     /// Runs until the cluster's etcd is restored.
     pub(crate) async fn run_heartbeat(self, client: Client) -> anyhow::Result<()> {
-        let namespaces: Api<RawObject<PartialObjectMeta<Namespace>>> = Api::all(client);
+        let namespaces: Api<RawObject<PartialObjectMeta<Namespace>>> = Api::all(client.clone());
         // A list has the revision of the cluster, and this one reads a single key.
         let params = ListParams::default().fields("metadata.name=default");
         let mut highest = 0;
         let mut has_warned = false;
         self.observe_answer();
         loop {
-            let has_answered = match tokio::time::timeout(TIMEOUT, namespaces.list(&params)).await {
+            let (listed, is_reached) = tokio::join!(
+                tokio::time::timeout(TIMEOUT, namespaces.list(&params)),
+                self.is_reached_through(&client)
+            );
+            let has_answered = match listed {
                 Ok(Ok(list)) => {
                     let revision = list
                         .metadata
@@ -124,20 +129,37 @@ impl ControllerContext {
                 Ok(Err(error)) => !is_unavailable(&error),
                 Err(_timed_out) => false,
             };
-            if has_answered {
+            if has_answered && is_reached {
                 self.beat().await;
             }
             let is_down = self.heartbeat.outage(self.clock.elapsed()).is_some();
             if is_down && !has_warned {
-                let cause = if has_answered {
+                let cause = if !has_answered {
+                    "kube-apiserver does not answer"
+                } else if is_reached {
                     "the store does not accept writes"
                 } else {
-                    "kube-apiserver does not answer"
+                    "kube-apiserver does not reach the lease API"
                 };
                 tracing::warn!("{cause}; no lease expires until it does");
             }
             has_warned = is_down;
             self.wait_for_next_request().await;
+        }
+    }
+
+    /// Whether kube-apiserver passes requests on to the lease API. A real request shows that at once, whereas the condition
+    /// of the APIService can lag for half a minute. Without an APIService the answer is 404, which is no outage.
+    async fn is_reached_through(&self, client: &Client) -> bool {
+        if self.allocator.next_end().is_none() {
+            return true; // No lease could expire.
+        }
+        let version = format!("{LEASE_GROUP}/{LEASE_VERSION}");
+        let discovery = client.list_api_group_resources(&version);
+        match tokio::time::timeout(TIMEOUT, discovery).await {
+            Ok(Ok(_)) => true,
+            Ok(Err(error)) => !is_unavailable(&error),
+            Err(_timed_out) => false,
         }
     }
 

@@ -9,7 +9,7 @@ use super::{ControllerContext, SYNC_POLL_INTERVAL, next_work};
 use crate::access::{Access, MAX_AGE_FOR_REQUESTS};
 use crate::allocator::lease::LeaseKey;
 use crate::cluster::cache::WatchState;
-use crate::objects::lease::status;
+use crate::objects::lease::{outage, status};
 
 impl ControllerContext {
     pub(super) async fn bind_waiting(self) {
@@ -60,12 +60,14 @@ impl ControllerContext {
                 self.allocator.sync_lease(status::stored_lease(&lease));
                 return Ok(());
             }
+            self.allocator.wait_for_reserved_secret(&key.uid).await?;
             // A lease whose slot is no longer reserved keeps waiting.
             let Some((slot, extras)) = self.allocator.bind(&key.uid) else {
                 return Ok(());
             };
             let now = self.clock.now();
             status::set_bound_after_wait(&mut lease, &slot, now);
+            outage::update(&mut lease, &self.cluster);
             let created = lease.metadata.creation_timestamp.clone();
             match self.collections.leases.replace(lease, extras).await? {
                 Written::Committed(_) => {

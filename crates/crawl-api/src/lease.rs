@@ -43,7 +43,7 @@ pub const REASON_NO_PROXY_AVAILABLE: &str = "NoProxyAvailable";
 pub const REASON_REQUEST_ID_REUSED: &str = "RequestIDReused";
 
 /// Reason of the condition [`BOUND`] of a lease that was revoked because its holder may no longer create it, or may no
-/// longer use its pool.
+/// longer use its pool. While the lease is only suspended, it is the cause in the refusal of a renewal.
 pub const REASON_ACCESS_LOST: &str = "AccessLost";
 
 /// Condition of a lease: it has a proxy.
@@ -381,6 +381,10 @@ pub struct ProxyLeaseStatus {
     /// When the lease ends unless it is renewed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
+    /// The most seconds by which an outage of the lease API lets the holder use the proxy beyond `expiresAt`, as of the grant
+    /// or the last renewal. It is missing if the proxy's pool has `budgetPerDay`, which nobody enforces during an outage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage_seconds: Option<u32>,
     /// Fencing token. Each grant of the same proxy has a higher one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_token: Option<i64>,
@@ -472,6 +476,9 @@ pub struct LeaseRenewalStatus {
     pub expires_at: Time,
     /// Seconds until then, for clients whose clock is wrong.
     pub remaining_seconds: i32,
+    /// The present `status.outageSeconds` of the lease. Without it, the holder must stop at `expiresAt` even in an outage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage_seconds: Option<u32>,
     /// When the lease ends at the latest, if its proxy is being drained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_deadline: Option<Time>,

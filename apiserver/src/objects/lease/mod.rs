@@ -2,6 +2,7 @@
 
 pub mod binding;
 pub mod fields;
+pub(crate) mod outage;
 pub mod status;
 
 use std::time::Duration;

@@ -23,7 +23,7 @@ use crate::allocator::denied_leases::AttemptId;
 use crate::allocator::lease::NewLease;
 use crate::allocator::{Decision, GrantOutcome, joined};
 use crate::cluster::cache::WatchState;
-use crate::objects::lease::{fields, status};
+use crate::objects::lease::{fields, outage, status};
 use crate::objects::target_domain;
 
 /// How often one create asks the allocator for a slot before it fails with a conflict. It has to ask again if an earlier lease
@@ -136,6 +136,7 @@ impl LeaseStrategy {
                     self.allocator.remove_denied(attempt, constraints);
                     self.warn_of_wide_target(ctx, constraints, &slot.proxy);
                     status::set_granted(&mut lease, &slot, holder, ctx.now);
+                    outage::update(&mut lease, &self.cluster);
                     (extras, create_response(&lease, &slot.proxy))
                 },
                 GrantOutcome::Waits(extras) => {

@@ -31,7 +31,7 @@ use super::{LeaseStrategy, fallback, response_metadata};
 use crate::allocator::joined;
 use crate::allocator::lease::LeaseKey;
 use crate::objects::lease::binding::Binding;
-use crate::objects::lease::{fields, status};
+use crate::objects::lease::{fields, outage, status};
 
 pub(super) struct Renew(pub(super) Arc<LeaseStrategy>);
 
@@ -134,6 +134,7 @@ fn renewal_answer(
         status: Some(LeaseRenewalStatus {
             expires_at: from_now(term.remaining),
             remaining_seconds: i32::try_from(term.remaining.as_secs()).unwrap_or(i32::MAX),
+            outage_seconds: renewed.and_then(|it| it.outage_seconds),
             drain_deadline: term.until_drained.map(from_now),
             binding: lease.binding(),
             fallback_pools: renewed
@@ -173,6 +174,10 @@ impl LeaseStrategy {
         let leased = renewed.proxy.as_ref();
         if let Some(proxy) = leased.and_then(|leased| self.allocator.proxy(&leased.uid)) {
             status::set_proxy_details(renewed, &proxy, ctx.now);
+        }
+        outage::update(lease, &self.cluster);
+        if let Some(until_drained) = term.until_drained {
+            outage::limit(lease, until_drained.saturating_sub(term.remaining));
         }
         if !ctx.dry_run {
             self.update_pace(lease);
@@ -252,6 +257,7 @@ impl LeaseStrategy {
             status: Some(LeaseRenewalStatus {
                 expires_at: api_time(status::add(ctx.now, fields::ttl(&lease.spec))),
                 remaining_seconds: lease.spec.ttl_seconds,
+                outage_seconds: None,
                 drain_deadline: Some(api_time(ctx.now)),
                 binding: None,
                 pace: None,

@@ -16,7 +16,7 @@ use super::LeaseStrategy;
 use super::delete::DeleteEnded;
 use super::holder::{pod_owner, replace_pod_owner, token_pod};
 use crate::objects::lease::fields::ChangedField;
-use crate::objects::lease::{fields, status};
+use crate::objects::lease::{fields, outage, status};
 use crate::objects::target_domain;
 
 /// The most attempts to change the pod of a lease while others change the lease.
@@ -87,9 +87,13 @@ impl LeaseStrategy {
         let mut moved = self.move_to_pod(ctx, lease, existing).await?;
         // The stored pace may be higher than the present one.
         self.update_pace(&mut moved);
-        let mut response = self.repeated_response(&moved)?;
-        if response.is_none() && fields::keeps_pace(&moved.spec) {
-            // Without a response of its own, the create would be answered with the stored pace.
+        // Its pool may have got a budget meanwhile.
+        if status::has_proxy(&moved) && !status::is_draining(&moved) {
+            outage::update(&mut moved, &self.cluster);
+        }
+        let mut response = self.repeated_response(&moved).await?;
+        if response.is_none() {
+            // Without a response of its own, the create would be answered with the stored values.
             response = Some(Box::new(moved.clone()));
         }
         Ok(CreatePlan::Existing {

@@ -15,7 +15,7 @@ use super::credentials::create_response;
 use super::recent_reports::Stage;
 use crate::allocator::Move;
 use crate::allocator::disposition::LeaseDisposition;
-use crate::objects::lease::{fields, status};
+use crate::objects::lease::{fields, outage, status};
 use crate::resources::check_proxies_listed;
 
 /// Refuses `spec.crawl` without a target, or together with a session.
@@ -81,6 +81,7 @@ impl LeaseStrategy {
                 self.past_bindings.add_exchanged(lease);
                 status::set_disposition(lease, &LeaseDisposition::Keep, ctx.now);
                 status::set_bound_after_wait(lease, &slot, ctx.now);
+                outage::update(lease, &self.cluster);
                 show_exchange(
                     ctx,
                     lease,
@@ -96,7 +97,7 @@ impl LeaseStrategy {
     /// Answers a repeated offer from what the lease has now. `result.binding` is its present proxy, `offered` is the
     /// one that it offered, and `stage_on_arrival` says how far the original report has got. Only the offer that has
     /// caused an exchange gets the new exit, because an offer must not be a way to read a password.
-    pub(super) fn recall_rotation(
+    pub(super) async fn recall_rotation(
         &self,
         ctx: &RequestCtx,
         lease: &ProxyLease,
@@ -110,7 +111,8 @@ impl LeaseStrategy {
             // The lease has kept its exit, which is the default outcome.
             present if present == offered => {},
             Some(_) if stage_on_arrival == Stage::Left => {
-                show_exchange(ctx, lease, self.repeated_response(lease)?, &mut rotation);
+                let with_password = self.repeated_response(lease).await?;
+                show_exchange(ctx, lease, with_password, &mut rotation);
                 result.pace = lease.status.as_ref().and_then(|it| it.pace.clone());
             },
             Some(_) | None => return Ok(()),

@@ -3,7 +3,7 @@
 
 use aggregated_api::error::ApiError;
 use aggregated_api::registry::RequestCtx;
-use crawl_api::lease::ProxyLease;
+use crawl_api::lease::{ProxyLease, REASON_ACCESS_LOST};
 use crawl_api::lease_report::LeaseReportSpec;
 use crawl_api::rotation::Rotation;
 use kube::ResourceExt;
@@ -81,9 +81,13 @@ impl LeaseStrategy {
     }
 
     /// The answer to a request that a suspension forbids. Our clients repeat a renewal after this error, until the lease
-    /// goes on or ends.
+    /// goes on or ends. The cause tells them that the lease outlasts no outage.
     pub(super) fn suspended(&self, lease: &ProxyLease, suspension: &Suspension) -> ApiError {
-        ApiError::forbidden(self.resource(), &lease.name_any(), &suspension.describe())
+        ApiError::forbidden(self.resource(), &lease.name_any(), &suspension.describe()).cause(
+            REASON_ACCESS_LOST,
+            "the lease is suspended",
+            "",
+        )
     }
 
     /// The answer to a report that asks for another proxy. A client that names a sender would give up its lease after a

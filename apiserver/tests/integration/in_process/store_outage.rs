@@ -1,4 +1,5 @@
 //! Tests that no lease expires while the store accepts no renewals. `full_store.rs` has the case of a full store.
+//! It also tests which leases their holders may use during an outage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,8 @@ use runtime_kit::SteppedClock;
 use runtime_kit::clock::Clock;
 use serde_json::json;
 
+use super::fallback::{add_pool, with_closed_pool};
+use super::sites::CRAWLER;
 use super::{Caller, Server};
 use crate::lease;
 
@@ -80,4 +83,47 @@ async fn the_heartbeat_writes_nothing_without_a_lease() {
     let before = store.revision();
     server.pass_seconds_with_heartbeat(10).await;
     assert_eq!(store.revision(), before);
+}
+
+#[tokio::test]
+async fn only_a_lease_of_a_pool_without_a_budget_has_outage_seconds() {
+    let server = Server::start().await;
+    let mut pool = json!({"allowedNamespaces": {"names": ["crawlers"]}});
+    add_pool(&server, "eu", 1, pool.clone());
+    let spec = json!({"poolRef": {"namespace": "owner", "name": "eu"}});
+    for (name, budget, expected) in [
+        ("a", json!(null), json!(3600)),
+        ("b", json!("5"), json!(null)),
+        ("c", json!(null), json!(3600)),
+    ] {
+        pool["budgetPerDay"] = budget;
+        add_pool(&server, "eu", 0, pool.clone());
+        let granted = server.create(&CRAWLER, &lease(name, &spec)).await;
+        let repeated = server.create(&CRAWLER, &lease("a", &spec)).await;
+        let renewed = server.renew(&CRAWLER, "a").await;
+        for (code, answer) in [granted, repeated, renewed] {
+            assert!(code < 300, "{answer}");
+            assert_eq!(answer["status"]["outageSeconds"], expected, "{answer}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_budget_of_the_fallback_pool_that_serves_a_lease_counts() {
+    let server = with_closed_pool().await;
+    let moved = server.get("a").await.unwrap();
+    assert_eq!(moved["status"]["outageSeconds"], 3600);
+    add_pool(&server, "dear", 0, json!({"budgetPerDay": "5"}));
+    let (code, renewal) = server.renew(&CRAWLER, "a").await;
+    assert_eq!(code, 201);
+    assert!(renewal["status"]["binding"].is_object(), "{renewal}");
+    assert_eq!(renewal["status"]["outageSeconds"], json!(null));
+}
+
+#[tokio::test]
+async fn outage_seconds_end_at_the_deadline_of_a_drain() {
+    let (server, _) = with_lease().await;
+    server.drain("proxy", 2);
+    let (_, renewal) = server.renew(&ALICE, "a").await;
+    assert_eq!(renewal["status"]["outageSeconds"], 15 * 60 - TTL_SECONDS);
 }

@@ -110,6 +110,7 @@ pub fn set_bound(
     status.acquired_at = Some(api_time(now));
     status.renewed_at = None;
     status.expires_at = Some(api_time(expires_at));
+    status.outage_seconds = None;
     status.last_token = token;
     status.holder = Some(holder);
     set_proxy_details(&mut status, proxy, now);
@@ -210,6 +211,7 @@ pub fn set_ended(lease: &mut ProxyLease, reason: EndReason<'_>, now: Timestamp) 
     status.pace = None;
     status.share_of_ceiling = None;
     status.on_trial = None;
+    status.outage_seconds = None;
     status.expires_at = status.expires_at.map(|end| end.min(api_time(now)));
     conditions::remove(&mut status.conditions, DRAINING);
     let bound = ConditionUpdate::new(BOUND, false, reason.name(), text);
@@ -249,6 +251,7 @@ pub fn set_disposition(lease: &mut ProxyLease, disposition: &LeaseDisposition, n
                 deadline.0
             );
             status.expires_at = status.expires_at.map(|end| end.min(deadline));
+            status.outage_seconds = None;
             let draining = ConditionUpdate::new(DRAINING, true, DRAINING, text);
             set_condition(&mut status, draining, now);
         },
