@@ -52,9 +52,9 @@ test-stress: ## Run `make test` several times on busy cores (TIMES=5)
 	@./hack/test/test-stress.sh $(TIMES)
 
 .PHONY: test-outage
-test-outage: ## Crawl through five minutes without lease-apiserver, and five without kube-apiserver, also with a login for each lease
+test-outage: ## Crawl through six minutes without lease-apiserver, and six without kube-apiserver, with real squid
 	@./hack/proxy-servers.sh squid
-	@TEST_OUTAGE_SECONDS=300 ./hack/lib/with-local-system.sh -m pytest -v tests/e2e/test_outage.py -k long_outage
+	@TEST_OUTAGE_SECONDS=360 ./hack/lib/with-local-system.sh -m pytest -v -s tests/e2e/test_outage.py -k long_outage
 
 .PHONY: test-crashes
 test-crashes: control-plane ## Kill the operator at more moments than `make test-all` does, on the fakes of EC2 and DigitalOcean

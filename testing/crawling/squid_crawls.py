@@ -34,10 +34,13 @@ class Crawl:
 
 
 @contextmanager
-def crawls(web: Web, pool: str, kubeconfig: str | None = None, delay: float = PAGE_SECONDS) -> Iterator[list[Crawl]]:
-    """Starts a crawl over HTTPS with each of LIBRARIES."""
+def crawls(
+    web: Web, pool: str, kubeconfig: str | None = None, delay: float = PAGE_SECONDS, ttl: int | None = None
+) -> Iterator[list[Crawl]]:
+    """Starts a crawl over HTTPS with each of LIBRARIES. Without `ttl`, their leases have the default one."""
     with ExitStack() as stack:
-        forwarder = stack.enter_context(connect(pool, kubeconfig=kubeconfig))
+        flags = [f"--ttl={ttl}s"] if ttl else []
+        forwarder = stack.enter_context(connect(pool, *flags, kubeconfig=kubeconfig))
         options = {
             "scrapy": {
                 "ADDONS": ADDON,
@@ -47,6 +50,9 @@ def crawls(web: Web, pool: str, kubeconfig: str | None = None, delay: float = PA
             "requests": {"pool": pool, "threads": CONCURRENCY},
             "fetch": {"forwarder": forwarder, "concurrency": CONCURRENCY},
         }
+        if ttl:
+            options["scrapy"]["CRAWL_LEASES_TTL"] = ttl
+            options["requests"]["ttl"] = ttl
         started = []
         for library in LIBRARIES:
             site = web.site()

@@ -17,6 +17,7 @@ import os
 import ssl
 import tempfile
 import threading
+import time
 from base64 import b64decode, b64encode
 from collections import Counter, defaultdict
 from collections.abc import Callable
@@ -72,6 +73,8 @@ class Visit:
     headers: dict
     body: bytes
     was_refused: bool = False
+    #: When it has arrived, by the monotonic clock.
+    at: float = field(default_factory=time.monotonic, compare=False)
 
 
 @dataclass
@@ -111,6 +114,11 @@ class Site:
         refusal = self.policy(visit) or _refusal_of_path(visit.path)
         visit.was_refused = refusal is not None
         return refusal or self.page or (200, {}, f"Hello, {visit.address}.")
+
+    def longest_pause(self, since: float) -> float:
+        """Returns the most seconds between two requests from then on."""
+        times = [since, *(visit.at for visit in self.visits if visit.at > since), time.monotonic()]
+        return max(later - earlier for earlier, later in itertools.pairwise(times))
 
     def addresses(self):
         """The addresses that have visited the site, in the order of their first visits."""

@@ -187,9 +187,11 @@ def test_an_idle_lease_in_another_pool_gives_way_when_the_quota_is_used_up(start
 
 @pytest.mark.group("crashes")
 @pytest.mark.alone
-def test_a_lease_serves_in_an_outage_until_it_expires_and_is_deleted_afterwards(start, pool):
+def test_a_lease_with_a_budget_serves_in_an_outage_until_it_expires_and_is_deleted_afterwards(start, pool):
+    kubectl("patch", "proxypool", pool, "--type=merge", "--patch", '{"spec": {"pricePerGB": "1", "budgetPerDay": "5"}}')
     get = start(wait=3, ttl=10)
     wait_for("the first lease", lambda: attempt(get, pool, "a"))
+    wait_for("the budget", lambda: "outageSeconds" not in objects("proxyleases")[0]["status"])
     (first,) = (item["metadata"]["uid"] for item in objects("proxyleases"))
     with killed("lease-apiserver"):
         assert get(pool, "a") == EXITS[0]

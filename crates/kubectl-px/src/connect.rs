@@ -80,7 +80,7 @@ pub(crate) struct Connect {
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_wait)]
     wait: Option<u32>,
 
-    /// How long a lease lasts without a renewal, such as during an outage. Default: 5m.
+    /// How long a lease lasts without a renewal, such as after a crash. Default: 5m.
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_ttl)]
     ttl: Option<u32>,
 

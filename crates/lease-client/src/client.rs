@@ -28,6 +28,8 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::availability::Availability;
+use crate::leftovers::Leftovers;
 use crate::outbox::Outbox;
 use crate::pace::Sites;
 use crate::release::ReleaseQueue;
@@ -68,8 +70,11 @@ pub struct LeaseClient {
     /// Sends the reports and renewals of all held leases.
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) shared_watch: Arc<SharedWatch>,
+    /// It is set if the client deletes the leases that have no holder any more.
+    pub(crate) leftovers: Option<Arc<Leftovers>>,
     /// Whether the program itself waits for the pace before each request.
     pub(crate) has_manual_turns: bool,
+    pub(crate) availability: Arc<Availability>,
     /// When a request last showed that the API is away.
     last_outage: Arc<Mutex<Option<Duration>>>,
 }
@@ -110,7 +115,9 @@ impl LeaseClient {
             sites: Arc::default(),
             outbox: Arc::default(),
             shared_watch: Arc::default(),
+            leftovers: None,
             has_manual_turns: false,
+            availability: Arc::default(),
             last_outage: Arc::default(),
         }
     }
@@ -127,6 +134,7 @@ impl LeaseClient {
         // These fields store times, so they cannot be shared with earlier clones, which have another clock.
         self.outbox = Arc::default();
         self.shared_watch = Arc::default();
+        self.availability = Arc::default();
         self.last_outage = Arc::default();
         self
     }
@@ -149,9 +157,14 @@ impl LeaseClient {
         if let Some(name) = &lease.metadata.name {
             Box::pin(self.finish_releases_of(name)).await?;
         }
-        let created = self
-            .retry("post", || create_lease(&self.api, params, lease))
-            .await;
+        let attempt = || async {
+            Box::pin(self.sweep_before_create()).await;
+            create_lease(&self.api, params, lease).await
+        };
+        let created = self.retry("post", attempt).await;
+        if created.is_ok() && !params.dry_run {
+            self.availability.note_write();
+        }
         Lease::new(created?)
     }
 

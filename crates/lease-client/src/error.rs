@@ -1,15 +1,21 @@
 //! Why a request about a lease fails.
 //!
 //! The predicates of [`Error`] overlap. `is_retryable` means that the request may have arrived or may work soon.
-//! `is_outage` also includes all other errors without a status from the server, such as a refused connection. `is_denied`
-//! and `may_be_from_start` sort the refusals that have a status.
+//! `is_outage` also includes all other errors without a status from the server, such as a refused connection. `is_denied`,
+//! `is_unavailable` and `may_be_from_start` sort the refusals that have a status.
 
 use std::io;
 use std::time::Duration;
 
+use crawl_api::lease::REASON_ACCESS_LOST;
 use crawl_api::lease::denial::LeaseDenial;
 use kube::core::Status;
 use runtime_kit::{chain, tls};
+
+/// kube-apiserver's whole answer for an APIService that is not available. Load balancers write it in capitals.
+const MARKED_UNAVAILABLE: &str = "service unavailable";
+/// How its answer begins if the APIService counts as available, but its server does not answer.
+const NOT_REACHED: &str = "error trying to reach service: ";
 
 /// An error of the lease client. No error contains the password of a proxy.
 #[derive(Debug, thiserror::Error)]
@@ -101,6 +107,44 @@ impl Error {
     /// Whether the API did not answer, as opposed to refusing this request.
     pub(crate) fn is_outage(&self) -> bool {
         self.is_retryable() || self.status().is_none()
+    }
+
+    /// Whether kube-apiserver says that lease-apiserver cannot serve, or lease-apiserver says so of itself. The server ends
+    /// no lease while these answers come. testing/outage-cases.json has examples.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        let Some(status) = self.status().filter(|it| it.code == 503) else {
+            return self.is_store_failure();
+        };
+        if status.reason == "ServiceUnavailable" {
+            return status.details.as_ref().is_none_or(|it| it.name.is_empty());
+        }
+        status.message == MARKED_UNAVAILABLE || status.message.starts_with(NOT_REACHED)
+    }
+
+    pub(crate) fn is_store_failure(&self) -> bool {
+        self.status().is_some_and(|status| {
+            matches!(
+                (status.code, status.reason.as_str()),
+                (500, "ServerTimeout") | (507, "InsufficientStorage")
+            )
+        })
+    }
+
+    /// Whether the lease is suspended, because its holder lacks a permission.
+    pub(crate) fn is_suspension(&self) -> bool {
+        let details = self.status().and_then(|status| status.details.as_ref());
+        details.is_some_and(|it| it.causes.iter().any(|it| it.reason == REASON_ACCESS_LOST))
+    }
+
+    /// Whether it is certain that the request has had no effect.
+    pub(crate) fn was_not_served(&self) -> bool {
+        let Some(status) = self.status() else {
+            return matches!(self, Self::Request { error, .. } if is_connection_refused(error));
+        };
+        let cause = status.message.strip_prefix(NOT_REACHED);
+        let is_not_passed_on =
+            status.message == MARKED_UNAVAILABLE || cause.is_some_and(|it| it.starts_with("dial "));
+        (400..500).contains(&status.code) || (status.code == 503 && is_not_passed_on)
     }
 
     /// Whether this refusal could come from a kube-apiserver that is still starting. An exceeded quota or a missing lease

@@ -130,6 +130,13 @@ impl Grant {
         self.pacing.pacer.as_ref()
     }
 
+    /// Whether the lease has its own login at the proxy (`auth.perLease`), as the start of the user name shows.
+    pub(crate) fn has_own_login(&self) -> bool {
+        let prefix = format!("{}.{}.", self.binding.token, self.binding.proxy_uid);
+        let login = self.credentials.as_ref();
+        login.is_some_and(|it| it.username.starts_with(&prefix))
+    }
+
     pub(crate) fn tally(&self) -> &Arc<Tally> {
         &self.pacing.tally
     }

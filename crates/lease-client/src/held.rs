@@ -167,10 +167,22 @@ impl HeldLease {
         Error::Lost { name, cause }
     }
 
+    /// Whether the lease is lost because the server has come back from an outage without it, as after a restore.
+    pub fn has_vanished(&self) -> bool {
+        self.keeper.has_vanished.load(Ordering::Relaxed)
+    }
+
     /// Whether the last request about this lease succeeded. If not, another lease may be hard to get.
     pub fn is_in_contact(&self) -> bool {
         let keeper = &self.keeper;
-        keeper.in_contact.load(Ordering::Relaxed) && !keeper.client.shared_watch.is_failing()
+        let is_failing = keeper.client.shared_watch.is_failing() || self.is_api_unavailable();
+        keeper.in_contact.load(Ordering::Relaxed) && !is_failing
+    }
+
+    /// Whether the cluster says that the lease API or its store is unavailable. The lease lasts meanwhile, for up to an hour
+    /// and unless its pool has a budget, but it gets no other exit.
+    pub fn is_api_unavailable(&self) -> bool {
+        self.keeper.client.availability.is_unavailable()
     }
 
     /// Adds to the counts of the latest proxy. It sends nothing: the totals travel with the next reports. Refusals in

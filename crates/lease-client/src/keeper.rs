@@ -1,7 +1,7 @@
 //! The [`Keeper`] has the state of a held lease, and its background task. This file starts and ends that task, changes the
 //! state that the program sees, and refreshes the credentials. The task runs two loops:
 //!
-//! - [`renewal`] renews the lease.
+//! - [`renewal`] renews the lease, and so begins its next [`term`].
 //! - [`changes`] watches it, because a renewal does not show an unhealthy proxy.
 //!
 //! A *binding* is one assignment of a proxy to the lease, and a `Grant` describes that proxy. The *outbox* sends the
@@ -13,6 +13,7 @@
 
 mod changes;
 mod renewal;
+pub(crate) mod term;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +27,7 @@ use runtime_kit::backoff::BackoffPolicy;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::term::Term;
 use crate::outbox::{Mail, Report};
 use crate::pace::Inference;
 use crate::release::RELEASE_TIMEOUT;
@@ -73,8 +75,8 @@ pub(crate) struct Keeper {
     pub(crate) name: String,
     uid: Option<String>,
     ttl: Duration,
-    /// The monotonic time until which the lease certainly lasts.
-    expires: parking_lot::Mutex<Duration>,
+    /// Says until when the lease certainly lasts.
+    pub(crate) term: parking_lot::Mutex<Term>,
     /// What the program sees. Change it only through [`Self::update`].
     pub(crate) state: watch::Sender<LeaseState>,
     pub(crate) mail: parking_lot::Mutex<Mail>,
@@ -86,8 +88,10 @@ pub(crate) struct Keeper {
     pub(crate) inference: parking_lot::Mutex<Inference>,
     /// Whether the last request about this lease has succeeded.
     pub(crate) in_contact: AtomicBool,
+    /// Whether the lease was found missing soon after an outage.
+    pub(crate) has_vanished: AtomicBool,
     /// Makes the next renewal due at once.
-    renew_now: Notify,
+    pub(crate) renew_now: Notify,
     /// Makes the task read the lease again at once.
     read_now: Notify,
     /// When the credentials were last fetched again. Locked while that happens.
@@ -108,13 +112,14 @@ impl Keeper {
             tallies: parking_lot::Mutex::new(vec![Arc::clone(grant.tally())]),
             client,
             ttl: seconds(lease.typed.spec.ttl_seconds),
-            expires: parking_lot::Mutex::new(expires),
+            term: parking_lot::Mutex::new(Term::new(expires, lease.outage_seconds())),
             name: lease.name().to_owned(),
             uid: lease.uid().map(str::to_owned),
             state: watch::Sender::new(state_of(lease, grant)),
             mail: parking_lot::Mutex::default(),
             inference: parking_lot::Mutex::default(),
             in_contact: AtomicBool::new(true),
+            has_vanished: AtomicBool::new(false),
             renew_now: Notify::new(),
             read_now: Notify::new(),
             refreshed_at: Mutex::new(None),
@@ -138,11 +143,12 @@ impl Keeper {
             () = stop.cancelled() => Loss::Released,
             loss = Box::pin(self.renew_until_lost()) => loss,
             loss = Box::pin(self.watch_until_lost(lease)) => loss,
+            never = self.renew_after_outages() => match never {},
         };
         let may_have_proxy = matches!(loss, Loss::Released | Loss::NotRenewed(_));
         // The grant is read first, because a lost lease has none.
         let last_grant = if may_have_proxy { self.grant() } else { None };
-        self.update(|_| Some(LeaseState::Lost(loss.to_string())));
+        self.publish_loss(&loss);
         if let Some(grant) = last_grant {
             self.prepare_last_reports(&grant);
         }
@@ -161,6 +167,18 @@ impl Keeper {
             SHORT_RELEASE_TIMEOUT
         };
         self.client.try_release_within(limit, &self.name, uid).await;
+    }
+
+    fn publish_loss(&self, loss: &Loss) {
+        let is_missing = match loss {
+            Loss::Deleted => true,
+            Loss::Refused(error) => error.status().is_some_and(is_object_missing),
+            Loss::Released | Loss::NameTaken | Loss::Ended(_) | Loss::NotRenewed(_) => false,
+        };
+        if is_missing && self.client.has_had_recent_outage() {
+            self.has_vanished.store(true, Ordering::Relaxed);
+        }
+        self.update(|_| Some(LeaseState::Lost(loss.to_string())));
     }
 
     /// Makes the outbox send the last pace and the last totals of a proxy.
@@ -250,7 +268,16 @@ impl Keeper {
         if is_recent || self.grant().is_none_or(|grant| *grant != *refused) {
             return Ok(());
         }
-        let answer = self.client.credentials(&self.name).await;
+        let answer = tokio::select! {
+            biased;
+            () = self.until_unavailable(), if refused.has_own_login() => {
+                // The server cannot be asked, so the proxy's word counts.
+                let cause = "its proxy refuses its login".to_owned();
+                self.update(|_| Some(LeaseState::Lost(cause)));
+                return Ok(());
+            },
+            answer = self.client.credentials(&self.name) => answer,
+        };
         *refreshed_at = Some(self.client.clock.elapsed());
         let in_contact = !answer.as_ref().is_err_and(Error::is_outage);
         self.in_contact.store(in_contact, Ordering::Relaxed);
@@ -274,11 +301,18 @@ impl Keeper {
         Ok(())
     }
 
+    /// Returns once the API is known to be unavailable.
+    async fn until_unavailable(&self) {
+        while !self.client.availability.is_unavailable() {
+            self.client.clock.sleep(MIN_INTERVAL / 4).await;
+        }
+    }
+
     /// Takes over what a failed request for credentials shows about the lease. The watch may have missed its end, as it
     /// does while a laptop sleeps.
     fn act_on_refusal(&self, error: &Error, binding: &LeaseBinding) {
         if is_final(error) && !error.is_denied() && !lacks_credentials(error) {
-            self.update(|_| Some(LeaseState::Lost(error.to_string())));
+            self.publish_loss(&Loss::Refused(error.duplicate()));
         } else if is_pending(error) {
             self.give_up(binding);
         }
@@ -339,12 +373,14 @@ mod tests {
 
     #[test]
     fn a_lease_is_renewed_at_about_half_of_its_time() {
-        for seconds in [10_u64, 300, 3_600] {
+        for seconds in [30_u64, 300, 3_600] {
             let remaining = Duration::from_secs(seconds);
             let delay = renewal_delay(remaining);
             assert!(delay >= remaining * 2 / 5, "{delay:?}");
             assert!(delay <= remaining / 2, "{delay:?}");
         }
+        let short = Duration::from_secs(12);
+        assert!(renewal_delay(short) <= short / 3);
         assert_eq!(renewal_delay(Duration::ZERO), MIN_INTERVAL);
     }
 }

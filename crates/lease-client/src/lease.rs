@@ -62,6 +62,10 @@ impl Lease {
             .unwrap_or_default()
     }
 
+    pub(crate) fn outage_seconds(&self) -> Option<u32> {
+        self.typed.status.as_ref()?.outage_seconds
+    }
+
     /// Reason and message of a condition, if the lease has it.
     pub(crate) fn condition(&self, name: &str) -> Option<(&str, &str)> {
         let found = conditions::find(&self.typed.status.as_ref()?.conditions, name)?;

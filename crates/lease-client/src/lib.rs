@@ -32,6 +32,7 @@
 
 #![warn(missing_docs)]
 
+mod availability;
 mod block_name;
 mod client;
 mod error;
@@ -39,6 +40,7 @@ mod grant;
 mod held;
 mod keeper;
 mod lease;
+mod leftovers;
 mod notice;
 mod outbox;
 mod pace;

@@ -15,6 +15,8 @@ pub enum Notice {
     SessionMoved { message: String },
     /// A renewal has failed, and is repeated until the lease expires.
     NotRenewed { lease: String, problem: String },
+    /// The lease API is unavailable, and leases outlast that. It comes once in each outage.
+    Outage { problem: String },
     /// The lease cannot be renewed beyond the deadline.
     Draining { lease: String, deadline: Timestamp },
     /// The lease was given another proxy.
@@ -55,6 +57,10 @@ impl fmt::Display for Notice {
             Self::NotRenewed { lease, problem } => {
                 write!(f, "cannot renew lease {lease}, retrying: {problem}")
             },
+            Self::Outage { problem } => write!(
+                f,
+                "the lease API is not available, so requests go on with the leases that they have: {problem}"
+            ),
             Self::Draining { lease, deadline } => write!(
                 f,
                 "the proxy of lease {lease} is being drained: the lease ends at {deadline}"

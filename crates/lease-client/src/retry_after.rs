@@ -57,9 +57,13 @@ async fn send(
     let (mut head, body) = response.into_parts();
     let bytes = body.collect_bytes().await?;
     let mut status = serde_json::from_slice(&bytes).unwrap_or_else(|_| {
-        let reason = head.status.canonical_reason().unwrap_or_default();
+        // The reason `ServiceUnavailable` would make a load balancer look like lease-apiserver.
+        let reason = head
+            .status
+            .canonical_reason()
+            .filter(|_| head.status != 503);
         let text = String::from_utf8_lossy(&bytes);
-        Status::failure(text.trim(), &reason.replace(' ', ""))
+        Status::failure(text.trim(), &reason.unwrap_or_default().replace(' ', ""))
     });
     status.code = head.status.as_u16();
     let mut status = serde_json::to_value(status).map_err(kube::Error::SerdeError)?;

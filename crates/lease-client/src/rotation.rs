@@ -85,6 +85,7 @@ impl Keeper {
             // The watch may still show the old binding, and has to ignore it.
             left_bindings.push(grant.binding.clone());
             self.restart_ttl(began);
+            self.term.lock().set_reserve(lease.outage_seconds());
             self.update(|_| Some(state_of(&lease, new_grant)));
         } else if rotation.outcome == RotationOutcome::GaveWay {
             self.update(|_| Some(LeaseState::Lost("it has given way".to_owned())));
@@ -116,7 +117,7 @@ impl Keeper {
             },
         };
         if let Some(pacer) = grant.pacer()
-            && answer.is_err()
+            && answer.as_ref().is_err_and(|it| !it.was_not_served())
         {
             // The offer may have been carried out, so the server has to confirm the lease's share of a ceiling.
             pacer.doubt_share();

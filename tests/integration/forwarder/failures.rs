@@ -136,15 +136,15 @@ async fn a_session_leaves_a_proxy_that_its_probes_find_unhealthy() {
     assert_ne!(forwarder.open("account-7", shop).await.exit, hanging);
 }
 
-/// While lease-apiserver is down, no lease can be renewed or created. A forwarder serves through the lease that it has
-/// until that expires, then refuses, and leases again when the server is back.
+/// While lease-apiserver is down, no lease can be renewed or created. A forwarder serves through the leases that it has, and
+/// gives them up when the server is back without them.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: own-control-plane"]
-async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
+async fn without_the_api_it_serves_through_its_leases_and_then_recovers() {
     let cluster = Box::leak(Box::new(start_cluster().await));
     let server = start_lease_apiserver_with(cluster, "first", "memory").await;
     let fleet = Fleet::on(cluster, "forwarder-outage", |pool| pool.replicas = Some(1)).await;
-    // The lease of `short` expires during the outage, and that of `long` outlasts it.
+    // The ttl of `short` passes during the outage, and that of `long` does not.
     let short = fleet.forwarder(&["--ttl=10s", "--wait=0"]).await;
     let long = fleet.forwarder(&["--release-after=3s"]).await;
     let shop = site(1).await;
@@ -154,13 +154,14 @@ async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
     server.kill9().unwrap();
     short
         .process
-        .wait_for_log("cannot renew", TIMEOUT)
+        .wait_for_log("requests go on with the leases", TIMEOUT)
         .await
         .unwrap();
     drop(kept);
-    open.wait_until_closed().await;
+    tokio::time::sleep(Duration::from_secs(10)).await; // The ttl of `short`.
+    assert!(open.works().await);
     short
-        .assert_refuses("account-1", shop, "LeaseAPIUnavailable")
+        .assert_refuses("account-3", shop, "LeaseAPIUnavailable")
         .await;
     // The lease of `long` has been idle for longer than --release-after, but still serves while the
     // API is down.
@@ -168,6 +169,7 @@ async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
     assert!(later.works().await);
 
     let _server = start_lease_apiserver_with(cluster, "second", "memory").await;
+    open.wait_until_closed().await;
     wait_for("a new lease", async || {
         short.try_open("account-1", shop).await.ok()
     })

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from crawl_leases._kube.api import Item, is_outage
+from crawl_leases._kube.availability import Availability
 
 #: Closes the connection after the request, as if the answer was lost.
 LOST: tuple[int, dict[str, Any]] = (0, {})
@@ -36,6 +37,7 @@ class SingleRequests:
 
     namespace = "crawlers"
     outage = None
+    availability = Availability()
     not_before = -math.inf
     is_temporary = staticmethod(is_outage)
 
@@ -68,6 +70,9 @@ class FakeServer:
         self.times: list[float] = []
         self.tokens: list[str | None] = []
         self.url = ""
+        #: The answer to each list of leases, and the number of those. They are not among the `requests`.
+        self.list_answer: tuple[int, dict[str, Any]] = (200, {"items": []})
+        self.lists = 0
 
     def answer(self, path: str, body: Any) -> tuple[int, dict[str, Any]]:
         if not path.endswith("/_batch/report"):
@@ -107,10 +112,14 @@ def fake_server(*answers: tuple[int, dict[str, Any]]) -> Iterator[FakeServer]:
         def answer(self) -> None:
             body = self.rfile.read(int(self.headers["Content-Length"]))
             request = ReceivedRequest(self.command, self.path, json.loads(body) if body else None)
-            fake.requests.append(request)
-            fake.tokens.append(self.headers["Authorization"])
-            fake.times.append(time.monotonic())
-            status, document = fake.answer(self.path, request.body)
+            if "?labelSelector=" in self.path:
+                fake.lists += 1
+                status, document = fake.list_answer
+            else:
+                fake.requests.append(request)
+                fake.tokens.append(self.headers["Authorization"])
+                fake.times.append(time.monotonic())
+                status, document = fake.answer(self.path, request.body)
             if status == 0:  # This is the answer LOST.
                 self.close_connection = True
                 return

@@ -62,7 +62,7 @@ class Server(Api):
         self.answers_reports = asyncio.Event()
         self.answers_reports.set()
 
-    async def _call(self, method, path, body=None, patience=0, seconds=0):
+    async def _call(self, method, path, body=None, patience=0, seconds=0, prepare=None):
         """Takes the place of the HTTP request. A path is "", "/NAME", "/NAME/SUBRESOURCE" or "/_batch/report"."""
         path = path.replace("?fieldValidation=Warn&", "?").removesuffix("?fieldValidation=Warn")
         self.requests.append((method, path, body))
@@ -382,11 +382,11 @@ def test_a_report_without_an_answer_does_not_hold_up_the_renewals(role, monkeypa
 
     async def steps(holding):
         bound = holding.state
-        expires = bound.expires
+        expires = bound.term.end
         server.answers_reports.clear()
         holding.start_report(holding.exit, {"result": "OK", "block": "aws-waf"})
         count_page(holding)
-        await until(lambda: bound.expires > expires or holding.state is not bound)
+        await until(lambda: bound.term.end > expires or holding.state is not bound)
         server.answers_reports.set()
         assert holding.state is bound
 
@@ -404,10 +404,10 @@ def test_renewals_carry_the_counts_while_a_policy_denies_reports(role, code):
     async def steps(holding):
         await count_page(holding)
         server.policy = lambda subresource, spec: code if subresource == "report" else None
-        expires = holding.state.expires
+        expires = holding.state.term.end
         count_page(holding)
         holding.check_lease(holding.exit)
-        await until(lambda: holding.state.expires > expires)
+        await until(lambda: holding.state.term.end > expires)
         assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES)
         policy = server.policy
         server.policy = lambda subresource, spec: None

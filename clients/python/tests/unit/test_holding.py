@@ -18,6 +18,7 @@ from fake_server import BOUND, fake_server
 
 from crawl_leases import Client, Exit, LeaseError, _background, lease
 from crawl_leases._lease.holding import Bound, Holding, Wanted
+from crawl_leases._lease.term import Term
 
 WANTED = Wanted(pool="eu", target="shop.example.com", selector=None, schemes=("http",), ttl=300, wait=0, name=None)
 #: The same lease with the next token, 6.
@@ -53,7 +54,7 @@ def test_other_threads_wait_while_the_exit_changes(tmp_path: Path) -> None:
 
     async def get_exit() -> Bound:
         exit = await asyncio.wrap_future(granted)
-        return Bound(exit, proxy._held()._sender_of(exit), monotonic() + 300)
+        return Bound(exit, proxy._held()._sender_of(exit), Term(monotonic() + 300, {}))
 
     async def begin_change(holding: Holding) -> None:
         holding._change(get_exit, previous=holding.exit)

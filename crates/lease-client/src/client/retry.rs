@@ -32,7 +32,7 @@ impl LeaseClient {
             let is_in_time = |error: &Error| self.clock.elapsed() + error.retry_after() < deadline;
             match self.once(verb, call()).await {
                 Err(error) if error.is_retryable() && is_in_time(&error) => {
-                    if attempt == ATTEMPTS_BEFORE_NOTICE {
+                    if attempt == ATTEMPTS_BEFORE_NOTICE && !self.availability.is_announced() {
                         let problem = error.to_string();
                         self.tell(Notice::Retrying { problem });
                     }
@@ -61,7 +61,11 @@ impl LeaseClient {
     ) -> impl Future<Output = Result<T, Error>> {
         let call = Box::pin(call);
         let failure = move |error| self.note_outage(Error::Request { verb, error });
-        let call = async move { call.await.map_err(failure) };
+        let call = async move {
+            let answer = call.await.map_err(failure)?;
+            self.availability.note_success();
+            Ok(answer)
+        };
         async move {
             match self.request_timeout {
                 Some(limit) => self.within(limit, call).await,
@@ -85,6 +89,10 @@ impl LeaseClient {
 
     /// Remembers the time if the error shows that the API is away, and returns the error.
     pub(crate) fn note_outage(&self, error: Error) -> Error {
+        if let Some(leftovers) = &self.leftovers {
+            leftovers.note_error(&error);
+        }
+        self.availability.note_failure(&error, self.clock.elapsed());
         // A server that answers with 429 is busy, but has not restarted.
         if error.is_outage() && error.code() != Some(429) {
             *self.last_outage.lock() = Some(self.clock.elapsed());
@@ -94,7 +102,11 @@ impl LeaseClient {
 
     /// Whether this refusal may come from a kube-apiserver that is still starting.
     pub(crate) fn may_be_starting(&self, error: &Error) -> bool {
+        error.may_be_from_start() && self.has_had_recent_outage()
+    }
+
+    pub(crate) fn has_had_recent_outage(&self) -> bool {
         let is_recent = |at: Duration| self.clock.elapsed() < at + STARTUP_TIME;
-        error.may_be_from_start() && self.last_outage.lock().is_some_and(is_recent)
+        self.last_outage.lock().is_some_and(is_recent)
     }
 }

@@ -56,10 +56,21 @@ impl Keeper {
             if let Err(loss) = watched {
                 return loss;
             }
+            let left_before = self.left_bindings.lock().await.clone();
+            let was_pending = self.grant().is_none();
             let read = self.client.get(&self.name).await;
             self.in_contact.store(read.is_ok(), Ordering::Relaxed);
             match read {
                 Ok(newer) => {
+                    // A read never lags. If it shows a binding that had ended before, a backup was restored.
+                    let binding = newer.typed.binding();
+                    let was_left = binding.is_some_and(|it| left_before.contains(&it));
+                    if was_left {
+                        self.left_bindings.lock().await.clear();
+                    }
+                    if was_left || was_pending {
+                        progress.published = None;
+                    }
                     match self.publish(&newer, &mut progress.published).await {
                         Ok(publication) => {
                             progress.is_behind = publication == Publication::LacksCredentials;
@@ -142,6 +153,7 @@ impl Keeper {
         if binding.is_some() && binding == *published {
             // The proxy is the same, so only its details are updated. If an answer has made us give the grant up, the state
             // has none, and this older event does not bring it back.
+            self.term.lock().lower_reserve(lease.outage_seconds());
             self.update(|state| {
                 state
                     .grant()
@@ -158,6 +170,7 @@ impl Keeper {
             return Ok(Publication::LacksCredentials);
         };
         *published = Some(new_binding);
+        self.term.lock().set_reserve(lease.outage_seconds());
         self.update(|_| Some(state_of(lease, grant)));
         // The ttl begins again with a new proxy, and a renewal tells us when it ends.
         self.renew_now.notify_one();

@@ -1,27 +1,33 @@
 //! Renews a held lease at about half of the time that it has left.
 //!
 //! A regular renewal goes through the *outbox*, which sends those of all leases in one batch. After a failure, or if the
-//! batch is late, it is a request of its own. The lease is lost if the server refuses for good, or if `Keeper::expires`
-//! passes. A *binding* is one assignment of a proxy to the lease.
+//! batch is late, it is a request of its own. The lease is lost if the server refuses for good, or if its [`Term`]
+//! ends. A *binding* is one assignment of a proxy to the lease.
 
+use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crawl_api::lease::LeaseRenewalStatus;
 use runtime_kit::backoff::BackoffPolicy;
 
+use super::term::Term;
 use super::{Keeper, Loss, MIN_INTERVAL, RETRY, is_final, is_pending, seconds};
 use crate::outbox::Renewed;
 use crate::{Error, Notice};
 
-/// The shortest time limit of a renewal. Otherwise it may take the time that the lease has left.
+/// The shortest time limit of a regular renewal. Otherwise it may take the time that the lease has left.
 const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest pause before a failed renewal is repeated.
+const MIN_PAUSE: Duration = Duration::from_millis(250);
+/// A lease with less time left is renewed earlier, because the server needs six seconds to notice an outage.
+const SHORT_LEASE: Duration = Duration::from_secs(20);
 
 impl Keeper {
     /// Renews the lease until that is no longer possible, and returns why.
     pub(super) async fn renew_until_lost(&self) -> Loss {
         let clock = &self.client.clock;
-        let time_left = || self.expires.lock().saturating_sub(clock.elapsed());
+        let time_left = || self.term.lock().end().saturating_sub(clock.elapsed());
         // The number of renewals in a row that have failed.
         let mut failures = 0;
         // The pause that the server has asked for with its last error.
@@ -36,21 +42,35 @@ impl Keeper {
                     let delay = renewal_delay(time_left());
                     (delay, delay / 5)
                 },
-                _ => (RETRY.delay(failures).min(time_left()), Duration::ZERO),
+                _ => {
+                    // The answer has to come before the end, if it is to extend the lease.
+                    let delay = RETRY.delay(failures).min(time_left() / 2);
+                    (delay.max(MIN_PAUSE), Duration::ZERO)
+                },
             };
             let due = began + delay.max(asked_pause);
             let renewal = self.renew(due.saturating_sub(early), due, failures > 0);
             // `renewal` first waits until it is due, so the limit includes `delay`.
-            let limit = time_left().max(delay + MIN_RENEWAL_TIMEOUT);
+            let limit = match failures {
+                0 => time_left().max(delay + MIN_RENEWAL_TIMEOUT),
+                _ => time_left(),
+            };
             let in_time = self.client.within(limit, async { Ok(renewal.await) }).await;
             let (sent, renewed) = in_time.unwrap_or_else(|timeout| (began, Err(timeout)));
             let in_contact = renewed.as_ref().err().is_none_or(is_pending);
             self.in_contact.store(in_contact, Ordering::Relaxed);
+            if let Err(error) = &renewed {
+                let now = clock.elapsed();
+                self.client.availability.note_failed_renewal(error, now);
+                self.term.lock().note_failure(error, now);
+            }
             match renewed {
                 Ok(status) => {
+                    self.client.availability.note_write();
                     failures = 0;
                     // The time counts from the sending, so that the lease never ends earlier than we think.
-                    *self.expires.lock() = sent.saturating_add(seconds(status.remaining_seconds));
+                    let end = sent.saturating_add(seconds(status.remaining_seconds));
+                    *self.term.lock() = Term::new(end, status.outage_seconds);
                     self.act_on_renewal(status, &mut drain_announced);
                 },
                 Err(error) if is_final(&error) => return Loss::Refused(error),
@@ -63,21 +83,39 @@ impl Keeper {
                 Err(error) => {
                     failures += 1;
                     retry_after = error.retry_after();
-                    if failures == 1 {
-                        let lease = self.name.clone();
-                        let problem = error.to_string();
-                        self.client.tell(Notice::NotRenewed { lease, problem });
-                    }
+                    self.tell_of_failure(&error, failures);
                 },
             }
         }
     }
 
+    /// Tells the program of an outage that the lease outlasts, or else of the first of its failed renewals.
+    fn tell_of_failure(&self, error: &Error, failures: u32) {
+        let problem = error.to_string();
+        let outlasts_outage = self.term.lock().outlasts_outage();
+        if outlasts_outage {
+            if self.client.availability.claim_announcement() {
+                self.client.tell(Notice::Outage { problem });
+            }
+        } else if failures == 1 {
+            let lease = self.name.clone();
+            self.client.tell(Notice::NotRenewed { lease, problem });
+        }
+    }
+
+    /// Renews at the end of each outage, because the server may have lost or changed the lease meanwhile.
+    pub(super) async fn renew_after_outages(&self) -> Infallible {
+        let mut returns = self.client.availability.returns();
+        while returns.changed().await.is_ok() {
+            self.renew_now.notify_one();
+        }
+        std::future::pending().await
+    }
+
     /// Records that the server has exchanged the exit or called the lease Pending, in its answer to a request that was sent
     /// at this time. The server decides how long the lease waits, and its whole ttl begins when it gets a proxy.
     pub(crate) fn restart_ttl(&self, sent: Duration) {
-        let mut expires = self.expires.lock();
-        *expires = sent.saturating_add(self.ttl).max(*expires);
+        self.term.lock().extend_to(sent.saturating_add(self.ttl));
     }
 
     /// Acts on what else the answer to a renewal shows: another proxy, the first pace of the site, or a drain. The program
@@ -110,17 +148,22 @@ impl Keeper {
     ///
     /// A slow or failing batch must not cost the lease. So a renewal is a request of its own if it `is_repeat`, or if the
     /// outbox has brought no answer in half of the time between `due` and the end of the lease.
-    async fn renew(&self, nearly_due: Duration, due: Duration, is_repeat: bool) -> Renewed {
+    async fn renew(&self, nearly_due: Duration, mut due: Duration, is_repeat: bool) -> Renewed {
         let clock = &self.client.clock;
         let sleep_until = |time: Duration| clock.sleep(time.saturating_sub(clock.elapsed()));
         if is_repeat {
-            tokio::select! {
-                () = sleep_until(due) => {},
-                () = self.renew_now.notified() => {},
+            let has_api_returned = tokio::select! {
+                () = sleep_until(due) => false,
+                () = self.renew_now.notified() => !self.client.availability.is_unavailable(),
+            };
+            if !has_api_returned {
+                return self.renew_alone().await;
             }
-            return self.renew_alone().await;
+            // All leases are renewed now, so they share a batch.
+            due = clock.elapsed();
         }
-        let too_late = due + self.expires.lock().saturating_sub(due) / 2;
+        let nearly_due = nearly_due.min(due);
+        let too_late = due + self.term.lock().end().saturating_sub(due) / 2;
         let rescue = async {
             sleep_until(too_late).await;
             self.renew_alone().await
@@ -158,14 +201,16 @@ impl Keeper {
     }
 }
 
-/// Returns 40 to 50 % of the remaining time, at random, so that many leases are not renewed together.
+/// Returns 40 to 50 % of the remaining time, at random, so that many leases are not renewed together. A
+/// [`SHORT_LEASE`] gets 30 %.
 pub(super) fn renewal_delay(remaining: Duration) -> Duration {
+    if remaining < SHORT_LEASE {
+        return (remaining * 3 / 10).max(MIN_INTERVAL);
+    }
     // The first delay of this policy is a random 10 to 20 % of the remaining time. It is subtracted from 60 %.
     let jitter = BackoffPolicy {
         base: remaining / 5,
         max: remaining / 5,
     };
-    (remaining / 2 + remaining / 10)
-        .saturating_sub(jitter.delay(1))
-        .max(MIN_INTERVAL)
+    (remaining / 2 + remaining / 10).saturating_sub(jitter.delay(1))
 }

@@ -185,7 +185,10 @@ impl Keeper {
     /// Whether a lease that nobody holds any more must stay in the outbox.
     pub(super) fn has_mail_left(&self, now: Duration) -> bool {
         let mail = self.mail.lock();
-        mail.ended_at.is_some_and(|it| now < it + MAX_REPORT_DELAY)
+        // The server keeps the lease through an outage, so it takes the totals afterwards.
+        let unavailable_at = self.client.availability.unavailable_at();
+        mail.ended_at
+            .is_some_and(|it| now < it.max(unavailable_at) + MAX_REPORT_DELAY)
             && (!mail.reports.is_empty() || self.has_news())
     }
 

@@ -316,6 +316,16 @@ impl Report {
             let unreported = if is_repeated { None } else { self.refusal };
             pacer.retry_report_after(unreported, retry.pace_delay);
         }
+        if let Some(pacer) = &self.pacer
+            && error.is_unavailable()
+        {
+            // A server that is unavailable gives the share to nobody else.
+            pacer.resume_share();
+        }
+        if error.is_store_failure() && !keeper.client.availability.is_unavailable() {
+            // Only a renewal shows whether the store keeps failing.
+            keeper.renew_now.notify_one();
+        }
         if is_final(&error) {
             self.act_on_final_error(keeper, &error);
         }
@@ -348,9 +358,7 @@ impl Report {
             // Lost totals are part of the next ones, and a dry run changes nothing.
             Purpose::Totals | Purpose::DryRun => false,
             // The lease has to learn whether its offer was carried out.
-            Purpose::Offer => {
-                self.is_repeat() || (error.is_retryable() && error.code() != Some(429))
-            },
+            Purpose::Offer => self.is_repeat() || (error.is_retryable() && !error.was_not_served()),
             _ if !error.is_outage() => false,
             Purpose::Pace => {
                 let is_paused = self.pacer.as_ref().is_some_and(|it| it.is_paused());

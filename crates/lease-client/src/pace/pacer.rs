@@ -296,11 +296,26 @@ impl Pacer {
     /// Stops the requests under a ceiling until the next report is answered. That is needed after an offer without an
     /// answer, because others may have this lease's share by now.
     pub(crate) fn doubt_share(&self) {
-        if let Some(pace) = &mut self.timekeeper.lock().pace
+        let timekeeper = &mut *self.timekeeper.lock();
+        if let Some(pace) = &mut timekeeper.pace
             && (pace.under_ceiling || pace.limited_by == Some(RateLimit::CeilingPerExit))
         {
-            pace.requests_per_second = Some(Rate(0.0));
+            let rate = pace.requests_per_second.replace(Rate(0.0));
+            timekeeper.doubted_rate = timekeeper.doubted_rate.or(rate);
         }
+    }
+
+    /// Undoes [`Self::doubt_share`].
+    pub(crate) fn resume_share(&self) {
+        {
+            let timekeeper = &mut *self.timekeeper.lock();
+            let Some((pace, rate)) = timekeeper.pace.as_mut().zip(timekeeper.doubted_rate.take())
+            else {
+                return;
+            };
+            pace.requests_per_second = Some(rate);
+        }
+        self.signal_change();
     }
 
     pub(crate) fn last_start(&self) -> Option<Duration> {

@@ -55,6 +55,8 @@ pub struct Outlook {
 #[derive(Debug, Default)]
 pub(super) struct Timekeeper {
     pub(super) pace: Option<Pace>,
+    /// The rate that the pace had before its share of a ceiling came into doubt.
+    pub(super) doubted_rate: Option<Rate>,
     /// When the lease got this exit.
     pub(super) granted_at: Duration,
     /// When the interval of the exit's last holder ends.
@@ -124,6 +126,7 @@ impl Timekeeper {
             }
         }
         self.pace = pace;
+        self.doubted_rate = None;
     }
 
     /// This lease's share of the ceiling, if the site has one.

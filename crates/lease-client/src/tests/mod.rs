@@ -4,6 +4,8 @@
 //! traffic, and the server logs the final ones as `last`. An *offer* asks the server to exchange the exit. A *token* is the
 //! number of one assignment of a proxy, and `state.count` is the number of requests of one kind.
 
+mod leftovers;
+mod outages;
 mod server;
 
 use std::time::Duration;
@@ -526,11 +528,12 @@ async fn after_a_failed_offer_a_lease_waits_until_its_share_is_confirmed() {
     pacer.ask_for_pace();
     server.wait_until(|_| interval().is_some()).await;
     let share = interval();
-    server.state().busy_until = Some(Instant::now() + Duration::from_secs(1));
+    server.state().failure = Some(json!({"code": 504, "text": "Gateway Timeout"}));
     lease
         .offer_exit(&grant, RotationRequest::default())
         .await
         .unwrap_err();
     assert!(interval() > share);
+    server.state().failure = None;
     server.wait_until(|_| interval() == share).await;
 }

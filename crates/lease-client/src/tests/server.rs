@@ -75,6 +75,10 @@ pub(super) struct State {
     pub(super) most_open_requests: usize,
     /// Until then, kube-apiserver refuses everything with a 429.
     pub(super) busy_until: Option<Instant>,
+    /// Every request gets this answer, which has the format of testing/outage-cases.json.
+    pub(super) failure: Option<Value>,
+    /// The `outageSeconds` of grants and renewals.
+    pub(super) outage_seconds: Option<u32>,
     /// The kind of each request that has come, and `last` for last totals.
     pub(super) log: Vec<&'static str>,
     /// The bytes that were counted for each token.
@@ -85,6 +89,8 @@ pub(super) struct State {
     pub(super) last_renewal: Value,
     /// The number of tokens that have been given out.
     pub(super) tokens: i64,
+    /// The `UserInfo` that kube-apiserver has for the client.
+    pub(super) user: Value,
     leases: BTreeMap<String, Value>,
     /// The highest sequence number and the bytes of each sender.
     senders: BTreeMap<String, (i64, i64)>,
@@ -114,7 +120,8 @@ fn refuse(code: u16, name: &str) -> ApiAnswer {
 fn is_selected(query: &str, lease: &Value) -> bool {
     let metadata = &lease["metadata"];
     let label = &metadata["labels"][crawl_api::names::LABEL_CLIENT];
-    let mut values = [&metadata["name"], label]
+    let network = &metadata["labels"][crawl_api::names::LABEL_NETWORK];
+    let mut values = [&metadata["name"], label, network]
         .into_iter()
         .filter_map(Value::as_str);
     values.any(|value| query.contains(value))
@@ -123,6 +130,10 @@ fn is_selected(query: &str, lease: &Value) -> bool {
 impl State {
     pub(super) fn count(&self, kind: &str) -> usize {
         self.log.iter().filter(|it| **it == kind).count()
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.leases.contains_key(name)
     }
 
     /// Creates, changes or deletes a lease, and tells the watches. A lease that does not exist is `Value::Null`.
@@ -148,6 +159,7 @@ impl State {
             "phase": "Bound", "pool": "eu", "exitIP": format!("203.0.113.{}", self.tokens % 256),
             "proxyURL": "http://user:secret@203.0.113.7:3128", "lastToken": self.tokens,
             "proxy": {"namespace": "crawlers", "name": "eu-1", "uid": "u"},
+            "outageSeconds": self.outage_seconds,
         });
         self.change(name, |lease| lease["status"] = status);
     }
@@ -170,7 +182,10 @@ impl State {
         self.renewals += 1;
         self.last_renewal = body.clone();
         self.add_bytes(&binding, number(&body["spec"]["bytes"]));
-        let status = json!({"expiresAt": "2030-01-01T00:00:00Z", "remainingSeconds": 300, "binding": binding});
+        let status = json!({
+            "expiresAt": "2030-01-01T00:00:00Z", "remainingSeconds": self.leases[name]["spec"]["ttlSeconds"],
+            "binding": binding, "outageSeconds": self.outage_seconds,
+        });
         (201, json!({ "status": status }))
     }
 
@@ -270,6 +285,7 @@ impl State {
                     json!({"metadata": metadata, "items": items.collect::<Vec<_>>()}),
                 )
             },
+            "review" => (201, json!({"status": {"userInfo": self.user}})),
             "batch" => self.batch(&body),
             "report" => self.report(name, &body, query.contains("dryRun")),
             "renew" => self.renew(name, &body),
@@ -324,6 +340,19 @@ fn reply(code: u16, text: String) -> Reply {
     Response::builder().status(code).body(body).unwrap()
 }
 
+/// Builds the response for an answer of testing/outage-cases.json.
+fn reply_of_case(answer: &Value) -> Reply {
+    let mut status = answer["status"].clone();
+    status["code"] = answer["code"].clone();
+    let text = answer["text"].as_str();
+    let body = text.map_or_else(|| status.to_string(), str::to_owned);
+    let mut reply = reply(number(&answer["code"]).try_into().unwrap(), body);
+    if let Some(seconds) = answer["retryAfter"].as_u64() {
+        reply.headers_mut().insert("retry-after", seconds.into());
+    }
+    reply
+}
+
 impl Server {
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock()
@@ -357,6 +386,7 @@ impl Server {
         let name = path.next().unwrap_or_default();
         let subresource = path.next();
         let kind = match (head.method.as_str(), name, subresource) {
+            _ if head.uri.path().ends_with("/selfsubjectreviews") => "review",
             ("POST", "", _) => "create",
             ("POST", "_batch", _) => "batch",
             ("POST", _, Some("report")) => "report",
@@ -370,6 +400,9 @@ impl Server {
         let (answer, delay) = {
             let mut state = self.state();
             state.log.push(kind);
+            if let Some(answer) = &state.failure {
+                return Ok(reply_of_case(answer));
+            }
             if state.busy_until.is_some_and(|end| Instant::now() < end) {
                 let mut reply = reply(429, "Too many requests, please try again later.\n".into());
                 reply

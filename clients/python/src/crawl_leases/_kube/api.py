@@ -11,8 +11,7 @@ import operator
 import os
 import random
 import ssl
-import uuid
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from time import monotonic
@@ -21,15 +20,16 @@ from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from ..errors import ApiError, ApiUnreachable, ConfigurationError, LeaseError, NoProxyAvailable
+from .availability import Availability, was_not_passed_on
 from .cluster import Cluster
 from .http import Http, Response, WatchRefused
+from .leftovers import Leftovers
+from .process import CLIENT_LABEL, NETWORK_LABEL, this_process
 from .reasons import QUOTA_EXCEEDED
 
 log = logging.getLogger("crawl_leases")
 
 GROUP_VERSION = "leases.crawl.example.com/v1alpha1"
-#: The label that names this client on its leases. It tells the server that a lease's last counts precede its delete.
-CLIENT_LABEL = "crawl.example.com/client"
 #: The seconds that one request may take.
 REQUEST_TIMEOUT = 30
 #: A batch gets less time, because the next one waits for it.
@@ -112,11 +112,12 @@ class Api:
         self._path = f"/apis/{GROUP_VERSION}/namespaces/{quote(self.namespace)}/proxyleases"
         #: The temporary failure of the last request. The next response clears it.
         self._failure: LeaseError | None = None
+        self.availability = Availability()
         self._last_outage = -math.inf
         self._no_batches_until = -math.inf
         #: Until then, an overloaded API server wants no request.
         self.not_before = -math.inf
-        self._name = uuid.uuid4().hex[:12]
+        self._leftovers = Leftovers(self._http, self._path, cluster.credentials)
 
     @classmethod
     def shared(cls, cluster: Cluster, namespace: str | None = None) -> "Api":
@@ -126,18 +127,27 @@ class Api:
 
     @property
     def outage(self) -> LeaseError | None:
-        """Why requests get no answer at the moment, if the API server or the credential plugin does not give one."""
+        """Why requests cannot succeed now, if the credential plugin, the API server or its store is the cause."""
         plugin = self._cluster.credentials.plugin
-        return (plugin.delay if plugin else None) or self._failure
+        return (plugin.delay if plugin else None) or self._failure or self.availability.error
 
     async def create(
         self, metadata: Mapping[str, Any], spec: Mapping[str, Any], *, dry_run: bool = False, patience: float = PATIENCE
     ) -> Lease:
         """Creates a lease. It needs a name or a requestID, or else a repeated create would take two proxies."""
-        body = {"kind": "ProxyLease", "metadata": {**metadata, "labels": {CLIENT_LABEL: self._name}}, "spec": spec}
+        labels = {CLIENT_LABEL: this_process().name}
+        # A lease with a name outlasts its process, so that the restarted program gets it back.
+        if "name" not in metadata:
+            labels[NETWORK_LABEL] = this_process().network
+        body = {"kind": "ProxyLease", "metadata": {**metadata, "labels": labels}, "spec": spec}
         # The server may be one release behind, and would refuse fields that it does not know.
         query = "?fieldValidation=Warn" + ("&dryRun=All" if dry_run else "")
-        return Lease.parse(await self._call("POST", query, body, patience))
+        try:
+            return Lease.parse(await self._call("POST", query, body, patience, prepare=self._leftovers.before_create))
+        except ApiError as error:
+            if isinstance(error, NoProxyAvailable) or exceeds_quota(error):
+                self._leftovers.note_denial()
+            raise
 
     async def denial(self, spec: Mapping[str, Any]) -> NoProxyAvailable | None:
         """Asks in a dry run why this spec gets no proxy, because a lease that waits does not say why."""
@@ -175,7 +185,10 @@ class Api:
             # A kube-apiserver that is starting refuses everything.
             self._no_batches_until = monotonic() + (MAX_DELAY if self.is_temporary(error) else NO_BATCHES_SECONDS)
             return None
-        return [_decode(item) for item, _ in zip(answer["items"], items, strict=True)]
+        answers = [_decode(item) for item, _ in zip(answer["items"], items, strict=True)]
+        if any(map(is_object_missing, answers)):
+            self._leftovers.suspect()
+        return answers
 
     def is_temporary(self, error: LeaseError) -> bool:
         """Whether the request may succeed if it is repeated."""
@@ -202,7 +215,9 @@ class Api:
             pause = random.uniform(0.5, 1)
             await self._wait_while_overloaded()
             try:
-                if (decided := await self._watch(lease)) is not None:
+                with self._leftovers.while_waiting():
+                    decided = await self._watch(lease)
+                if decided is not None:
                     return decided
             except WatchRefused as error:
                 pause = max(pause, self._note_refusal(error.response).retry_after)
@@ -245,11 +260,13 @@ class Api:
         body: Mapping[str, Any] | None = None,
         patience: float = PATIENCE,
         seconds: int | None = None,
+        prepare: Callable[[], Awaitable[None]] | None = None,
     ) -> Any:
         """Sends a request, and returns the JSON of the response.
 
         Temporary failures are repeated for `patience` seconds. `seconds` limits each attempt. It defaults to
-        REQUEST_TIMEOUT. After a 401, one further attempt follows at once, with new credentials.
+        REQUEST_TIMEOUT. After a 401, one further attempt follows at once, with new credentials. `prepare` runs before
+        each attempt.
         """
         content = _as_json(body)
         deadline = monotonic() + patience
@@ -258,6 +275,8 @@ class Api:
         while True:
             failure: LeaseError
             await self._wait_while_overloaded()
+            if prepare:
+                await prepare()
             try:
                 response = await self._http.request(
                     method, self._path + path, content, seconds=seconds or REQUEST_TIMEOUT
@@ -270,12 +289,18 @@ class Api:
             else:
                 self._failure = None
                 if response.status < 300:
+                    self._leftovers.note_answer()
+                    is_create = method == "POST" and path.startswith("?") and "dryRun" not in path
+                    self.availability.note_success(has_written=is_create)
                     return json.loads(response.body)
                 if response.status == 401 and not token_renewed:
                     token_renewed = True
                     self._cluster.credentials.renew(response.authorized_at)
                     continue
                 failure = self._note_refusal(response)
+                self.availability.note_failure(failure, is_renewal=False)
+                if is_object_missing(failure):
+                    self._leftovers.suspect()
                 if not self.is_temporary(failure):
                     raise failure
                 retry_after = failure.retry_after
@@ -284,6 +309,9 @@ class Api:
             self._failure = failure
             if is_outage(failure):
                 self._last_outage = monotonic()
+                # A server that answers with 429 is busy, but has not restarted.
+                if getattr(failure, "status", None) != 429:
+                    self._leftovers.suspect()
             # Random, so that many clients do not come back at the same moment.
             pause = max(retry_after, delay * random.uniform(0.5, 1))
             delay = min(2 * delay, MAX_DELAY)
@@ -331,7 +359,7 @@ def as_lease_error(error: Exception) -> LeaseError:
 def was_not_served(error: object) -> bool:
     """Whether it is certain that the request has had no effect."""
     if isinstance(error, ApiError):
-        return error.status < 500
+        return error.status < 500 or was_not_passed_on(error)
     return isinstance(error, ApiUnreachable) and isinstance(error.__cause__, ConnectionRefusedError)
 
 

@@ -82,6 +82,7 @@ class Holding:
         self._results = Results(self._lease)
         self._offers = Offers(self._lease, seconds_to_leave=UNSENT_OFFER_SECONDS, seconds_to_answer=OFFER_SECONDS)
         self.move_warnings = self._lease.move_warnings
+        api.availability.listeners.add(self)
 
     # --- Acquire and release -------------------------------------------------------------------
 
@@ -160,6 +161,11 @@ class Holding:
     @property
     def is_pending(self) -> bool:
         return isinstance(self.state, Changing) and self.state.is_pending
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the API is away, so that nothing could take the place of this lease or its exit."""
+        return self._lease.api.outage is not None
 
     @property
     def pacer(self) -> Pacer | None:
@@ -389,6 +395,11 @@ class Holding:
         if bound := self._bound_to(used):
             bound.sender.renew_soon()
 
+    def api_returned(self) -> None:
+        """Renews soon, because the server may have lost or changed the lease during the outage."""
+        if isinstance(self.state, Bound):
+            self.state.sender.renew_soon()
+
     async def _keep_renewing(self, bound: Bound) -> None:
         """Renews the lease for as long as it is in this state."""
         # A lease with a name may have been created earlier.
@@ -396,10 +407,11 @@ class Holding:
         while self.state is bound:
             try:
                 await self._renew(bound, pause)
-                pause = (bound.expires - monotonic()) * RENEW_AFTER
+                pause = (bound.term.end - monotonic()) * RENEW_AFTER
             except Exception as error:
-                log.warning("lease %s was not renewed: %s", self._lease.name, as_lease_error(error))
-                pause = min(RETRY_SECONDS, (bound.expires - monotonic()) / 2)
+                pause = min(RETRY_SECONDS, (bound.term.end - monotonic()) / 2)
+                if pause < MIN_RENEWAL_PAUSE or not bound.term.outlasts_outage:
+                    log.warning("lease %s was not renewed: %s", self._lease.name, as_lease_error(error))
                 if pause < MIN_RENEWAL_PAUSE:
                     # Others may get the proxy now.
                     self._send_last_report()
@@ -425,11 +437,10 @@ class Holding:
             self._follow_renewal(bound, used, renewal)
 
     def _follow_renewal(self, bound: Bound, used: Exit, renewal: Mapping[str, Any]) -> None:
-        """Takes over the new end of the lease, and reacts if the server has changed its exit or its pace."""
+        """Reacts if the server has changed its exit or its pace."""
         pools = tuple(renewal.get("fallbackPools") or ())
         if pools != bound.exit.fallback_pools:
             bound.update_exit(replace(bound.exit, fallback_pools=pools))
-        bound.extend(monotonic() + renewal["remainingSeconds"])
         if renewal.get("binding", used.binding) != used.binding:
             self._change_exit(used)
         elif renewal.get("drainDeadline"):

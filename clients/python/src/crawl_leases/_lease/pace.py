@@ -165,6 +165,8 @@ class Timekeeper:
     def __init__(self, gate: Gate, granted: float, last_start: float = -math.inf) -> None:
         # The turns.
         self.pace: Pace | None = None
+        #: The pace that `suspend_share` has put aside.
+        self._suspended_pace: Pace | None = None
         self.adopted_at = granted
         self._gate = gate
         #: Under a ceiling, the first request comes one interval after this time.
@@ -253,7 +255,16 @@ class Timekeeper:
     def suspend_share(self) -> None:
         """Under a ceiling, the lease sends nothing until it adopts its next pace."""
         if self.pace is not None and self.pace.has_ceiling:
+            self._suspended_pace = self._suspended_pace or self.pace
             self.pace = replace(self.pace, rate=0)
+
+    def resume_share(self) -> bool:
+        """Undoes `suspend_share`. Returns whether the share was suspended."""
+        if self._suspended_pace is None:
+            return False
+        self.pace = self._suspended_pace
+        self._suspended_pace = None
+        return True
 
     def hold_back(self, now: float) -> None:
         """Notes that a request waits for its turn. If the last report has said that none does, another one follows."""
@@ -268,6 +279,7 @@ class Timekeeper:
     def adopt(self, pace: Pace | None, now: float) -> None:
         """Keeps this pace from now on. None means that the site has no limit."""
         self.pace = pace
+        self._suspended_pace = None
         self.adopted_at = now
         self._failed_reports = 0
         share_of_ceiling = pace.rate if pace and pace.under_ceiling else None

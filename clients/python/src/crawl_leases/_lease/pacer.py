@@ -20,6 +20,7 @@ from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from .._kube.api import HTTP_STATUS, is_object_missing, is_outage
+from .._kube.availability import is_unavailable
 from ..errors import ApiError, LeaseError
 from .exit import Exit
 from .pace import Gate, Pace, Refusal, Timekeeper
@@ -326,6 +327,10 @@ class Pacer:
         if is_object_missing(error):
             self._holder.lose(self._exit)
             return
+        # A server that is unavailable gives the share to nobody else.
+        if is_unavailable(error) and self.keeper.resume_share():
+            self._changed.set()
+            self._holder.pace_changed()
         level = logging.DEBUG
         if isinstance(error, ApiError) and not is_outage(error) and not self._has_warned:
             self._has_warned = True

@@ -42,6 +42,7 @@ class Message(asyncio.Future[MessageAnswer]):
         patience: float = 0.0,
         dry_run: bool = False,
         is_last: bool = False,
+        on_failure: Callable[[LeaseError], None] = lambda _: None,
     ) -> None:
         """`spec` is None for a renewal, and a function is called when the batch leaves. A batch that leaves up to
         `early` seconds before `due` takes the message along. It is repeated for `patience` seconds."""
@@ -59,6 +60,10 @@ class Message(asyncio.Future[MessageAnswer]):
         #: Whether it is the last report before the lease is released.
         self.is_last = is_last
         self.attempts = 0
+        #: When its latest attempt has left.
+        self.left_at = -math.inf
+        #: It gets the error of each attempt that fails, also if another one follows.
+        self._on_failure = on_failure
         self.sequence = 0
         #: The totals in its last attempt.
         self.totals: Counter[str] = Counter()
@@ -75,6 +80,16 @@ class Message(asyncio.Future[MessageAnswer]):
 
     def count_attempt(self) -> None:
         self.attempts += 1
+        self.left_at = monotonic()
+
+    def answer_alone(self, answer: MessageAnswer, left_at: float) -> None:
+        """Takes the answer to an attempt that has left outside a batch."""
+        self.left_at = left_at
+        self.set_result(answer)
+
+    def note_failure(self, error: LeaseError) -> None:
+        if not self.done():
+            self._on_failure(error)
 
     def expire_unsent(self) -> None:
         """Prevents a repetition. Call it only if the message has certainly not reached the server."""
@@ -231,6 +246,8 @@ class Sender:
         # Renewals and dry runs have no sequence number, and a report that was not worth sending has an empty answer.
         if message.sequence and not isinstance(answer, LeaseError) and answer:
             self._confirm(message, answer)
+        if isinstance(answer, LeaseError):
+            message.note_failure(answer)
         is_repeated = is_temporary and monotonic() < message.expires
         if not message.done() and not is_repeated:
             message.set_result(answer)

@@ -22,6 +22,7 @@ from .pace import Pace
 from .pacer import Pacer
 from .sender import SOON, Message
 from .states import Bound, Changing, StateMachine
+from .term import Term
 from .wanted import Wanted
 
 log = logging.getLogger("crawl_leases")
@@ -123,7 +124,7 @@ class ServerLease:
         if moved := lease.condition("SessionMoved"):
             self.move_warnings.tell_of_move(moved["message"])
         exit = Exit.of(lease, url)
-        bound = Bound(exit, self._delivery.new_sender(exit), monotonic() + self.wanted.ttl)
+        bound = Bound(exit, self._delivery.new_sender(exit), Term(monotonic() + self.wanted.ttl, lease.status))
         self.keeps_pace = self.wanted.pace and lease.keeps_pace
         if self.keeps_pace:
             site = lease.status.get("target") or str(self.wanted.target)
@@ -133,22 +134,39 @@ class ServerLease:
     # --- In the state Bound --------------------------------------------------------------------
 
     async def renew(self, bound: Bound, pause: float, max_late_seconds: float) -> Mapping[str, Any]:
-        """Renews once after `pause` seconds, and returns the answer. Raises `TimeoutError` if the lease ends first.
+        """Renews once after `pause` seconds, begins the new term, and returns the answer.
 
         The renewal leaves with a batch. That may hang, so a backup follows after `max_late_seconds` at the latest.
+        Raises `TimeoutError` if the present term ends first.
         """
+
+        def note_failure(error: LeaseError) -> None:
+            self.api.availability.note_failure(error, is_renewal=True)
+            term.note_failure(error, monotonic())
+            if term.outlasts_outage:
+                self.api.availability.warn_once(error)
+            if not timeout.expired():
+                timeout.reschedule(term.end)
+
+        term = bound.term
         due = monotonic() + pause
-        message = Message(None, SOON, due=due, early=EARLY_RENEWAL * pause, patience=PATIENCE)
-        late = min(max(LATE_RENEWAL * (bound.expires - due), SOON), max_late_seconds)
+        message = Message(None, SOON, due=due, early=EARLY_RENEWAL * pause, patience=PATIENCE, on_failure=note_failure)
+        late = min(max(LATE_RENEWAL * (term.end - due), SOON), max_late_seconds)
         backup_renewal = _background.keep_running(
             single_requests.renew_if_late(self.api, self.name, message, due, late)
         )
         message.add_done_callback(lambda _: backup_renewal.cancel())
-        async with asyncio.timeout_at(max(due + 1, bound.expires)):
-            return await bound.sender.send(message).status()
+        async with asyncio.timeout_at(term.end) as timeout:
+            renewal = await bound.sender.send(message).status()
+        self.api.availability.note_success(has_written=True)
+        # The time counts from the sending, so that the lease never ends earlier than we think.
+        bound.begin_term(Term(message.left_at + renewal["remainingSeconds"], renewal))
+        return renewal
 
     async def is_draining(self) -> bool:
         """Asks the server whether it has given up the proxy. A renewal does not show an unhealthy one."""
+        if self.api.outage:
+            return False
         try:
             lease = await self.api.get(self.name)
         except LeaseError:
@@ -156,12 +174,17 @@ class ServerLease:
         return lease.condition("Draining").get("status") == "True"
 
     async def has_lost(self, used: Exit) -> bool:
-        """Asks the server whether the lease has ended or has left this exit. Without an answer, it has not."""
+        """Asks the server whether the lease has ended or has left this exit, whose proxy has refused its login.
+
+        While the API is unavailable, the proxy's word counts. After any other failure, the lease still has the exit.
+        """
+        if self.api.availability.error:
+            return True
         try:
             async with asyncio.timeout(QUESTION_SECONDS):
                 lease = await self.api.get(used.lease_name)
         except (LeaseError, TimeoutError) as error:
-            return is_object_missing(error)
+            return is_object_missing(error) or self.api.availability.error is not None
         return lease.phase != "Bound" or Exit.of(lease, url="") != used
 
     # --- The end -------------------------------------------------------------------------------
@@ -174,4 +197,6 @@ class ServerLease:
 
     def note_ended(self) -> None:
         """The server has ended the lease, so it needs no delete."""
+        if self._last_create is not None:
+            self._last_create.end()
         self._last_create = None

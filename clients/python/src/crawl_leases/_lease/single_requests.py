@@ -123,11 +123,13 @@ async def renew_if_late(api: Api, lease_name: str, renewal: Message, due: float,
     await asyncio.sleep(due + seconds - monotonic())
     while not renewal.done():
         answer: MessageAnswer
+        left_at = monotonic()
         try:
             answer = await api.renew(lease_name, {})
         except Exception as error:
             answer = as_lease_error(error)
+            renewal.note_failure(answer)
         if isinstance(answer, LeaseError) and api.is_temporary(answer):
             await asyncio.sleep(max(seconds, getattr(answer, "retry_after", 0.0)))
         elif not renewal.done():
-            renewal.set_result(answer)
+            renewal.answer_alone(answer, left_at)

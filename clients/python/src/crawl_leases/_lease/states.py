@@ -9,6 +9,7 @@ from .downloads import Downloads
 from .exit import Exit
 from .pacer import Holder, Pacer
 from .sender import Sender
+from .term import Term
 
 #: The errors in a row after which the lease gets another exit.
 MAX_ERRORS = 3
@@ -41,8 +42,7 @@ class Bound:
     #: Its URL and its fallback pools may be updated. It still equals the `Exit` that earlier requests have got.
     exit: Exit
     sender: Sender
-    #: When the server ends the lease, unless it is renewed.
-    expires: float
+    term: Term
     #: None if the requests keep no pace, or if the server sets none.
     pacer: Pacer | None = None
     #: "OK" or "Error" for the last request. It is None if the next result has to be reported, whatever it is.
@@ -68,8 +68,8 @@ class Bound:
         """Takes a newer description of the same exit."""
         self.exit = exit
 
-    def extend(self, expires: float) -> None:
-        self.expires = expires
+    def begin_term(self, term: Term) -> None:
+        self.term = term
 
     def note_result(self, result: str) -> None:
         self.last_result = result

@@ -164,7 +164,7 @@ class Member:
     @property
     def can_rotate(self) -> bool:
         server_rotates = self.holding.rotates and self.exit.is_fixed
-        return server_rotates and self.visit.requests > 0 and not self.is_shared
+        return server_rotates and self.visit.requests > 0 and not (self.is_shared or self.holding.is_cut_off)
 
     @property
     def owes_offer(self) -> bool:

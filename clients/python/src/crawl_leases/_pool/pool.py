@@ -261,7 +261,7 @@ class Pool:
     def _release(self, use: Use) -> None:
         with self._lock:
             is_only_use = use.member.requests == 1 and not use.member.is_downloading
-            if is_only_use and use.member in use.site.supply.members:
+            if is_only_use and use.member in use.site.supply.members and not self._api.outage:
                 self.reports.flush()
                 self._leasing.release(use.site.supply.remove([use.member]))
 
@@ -431,6 +431,8 @@ class Pool:
         return not site.supply.members and self._slots.has_kept_lease
 
     def _release_idle(self, needy: list[Site]) -> None:
+        if self._api.outage:
+            return  # No site could get the slot, and the lease's own site could not get it back.
         for site, member in self._slots.find_idle(needy, self._lenders(), self._sites_of_other_pools()):
             self._leasing.release(site.supply.remove([member]))
 

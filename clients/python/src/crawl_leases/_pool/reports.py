@@ -46,8 +46,10 @@ class Reports:
         _background.call(self._pause, use_of(ticket), refusal)
 
     def send(self, ticket: Ticket, report: Mapping[str, Any]) -> None:
-        """Sends a report, and keeps the exit."""
+        """Sends a report, and keeps the exit. During an outage it sends none, because they would pile up."""
         holding = use_of(ticket).member.holding
+        if holding.is_cut_off:
+            return
         _background.call(lambda: self._track(holding.start_report(ticket.exit, report)))
 
     def replace_exit(self, ticket: Ticket, report: Mapping[str, Any]) -> None:
@@ -113,6 +115,8 @@ class Reports:
         self.flush()
         if member not in site.supply.members and member.holding.has_exit(exit):
             return  # The site has already left this lease to others.
+        if member.holding.is_cut_off and report["result"] == "OK":
+            return  # No other exit could come. The lease backs off, and a later failure causes another report.
         if member.is_shared and report["result"] == "OK":
             self._track(member.holding.start_report(exit, report))
             self._leasing.release(site.supply.remove([member] if member.holding.has_exit(exit) else []))

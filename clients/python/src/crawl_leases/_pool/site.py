@@ -111,7 +111,7 @@ class Site:
             kept_before_serving = self.kept
             self._rotate(self._rotation, ready, kept_before_serving)
             spares = self._spares.take_surplus(ready, kept_before_serving, has_waiters=bool(queue.waiters))
-            if spares:
+            if spares and not self._is_cut_off:
                 plan.unneeded += supply.remove(spares)
                 ready = supply.ready
         self._serve(plan, ready, forecast)
@@ -120,7 +120,7 @@ class Site:
         self._total_limit.observe(ready, now, has_waiters=bool(queue.waiters))
         if kept is not None and queue.waiters:
             self.spread.note_wait(kept, supply.members, len(queue.waiters), now)
-        if not queue.retries:
+        if not (queue.retries or self._is_cut_off):
             plan.over_total = supply.remove(self._total_limit.take_surplus(ready, kept, now))
         if self._needs_lease(ready, kept, waits_for_turn=plan.wake_at < math.inf):
             plan.demand = Demand.ANOTHER_LEASE
@@ -151,7 +151,7 @@ class Site:
 
     def remove_leases_of_retries(self) -> list[Member]:
         """Removes and returns the idle leases that retries have taken beyond the site's maximum."""
-        if self.queue.retries:
+        if self.queue.retries or self._is_cut_off:
             return []
         members = self.supply.members
         kept = self.kept
@@ -216,9 +216,14 @@ class Site:
         """How many leases the site may have, including the extra ones of a crawl that waits for a rate."""
         return self._rotation.most_leases if self._rotation else self.capacity.max_leases
 
+    @property
+    def _is_cut_off(self) -> bool:
+        """Whether the API is away. The site then keeps the leases that it could do without, because it gets none."""
+        return any(member.holding.is_cut_off for member in self.supply.members[:1])
+
     def _ends_share(self, member: Member) -> bool:
         """Whether the site gives up a shared lease, so that its last user can offer the exit to other crawlers."""
-        if not (member.is_shared and member.holding.rotates and member.owes_offer):
+        if not (member.is_shared and member.holding.rotates and member.owes_offer) or self._is_cut_off:
             return False
         return member is not self.kept and not member.is_held and monotonic() >= member.visit.keep_until
 
@@ -296,7 +301,7 @@ class Site:
         """Whether the site cannot get another lease at once, or has an idle one whose last request has failed."""
         if self.spread.login.has_logged_in and self.kept is not None:
             return True
-        if self.supply.denial is not None or self.supply.is_pending or self.supply.is_in_line:
+        if self.supply.denial is not None or self.supply.is_pending or self.supply.is_in_line or self._is_cut_off:
             return True
         return any(member.visit.standing.has_failed and not member.requests for member in self.supply.members)
 

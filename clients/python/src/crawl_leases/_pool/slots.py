@@ -19,6 +19,7 @@ from typing import NamedTuple
 from .._kube.reasons import EndedBy
 from .._lease.exit import Exit
 from .._lease.wanted import Source
+from .._rule.attempt import SUSPECT_STREAK
 from ..errors import LeaseError
 from .login import LoginSign
 from .member import Member
@@ -49,6 +50,8 @@ TEST_SECONDS = 1.0
 MAX_CREATES = 16
 #: The seconds that a retry waits for another site's exit that is known to work, if its own exits may be broken.
 SLOW_HANDOVER_SECONDS = 15.0
+#: The seconds that a retry waits for the end of an outage of the API, if all its exits keep failing.
+OUTAGE_RETRY_SECONDS = 60.0
 
 
 class Scope(NamedTuple):
@@ -284,7 +287,11 @@ class Slots:
         """Says whether a retry that has tried all exits of its site can expect a new one."""
         now = monotonic()
         if site.may_grow_for(tried):
-            if site.supply.denial is None or is_api_down:
+            if is_api_down:
+                all_keep_failing = all(it.visit.streak.failures >= SUSPECT_STREAK for it in site.supply.ready)
+                is_worth_waiting = all_keep_failing and now < tried.at + OUTAGE_RETRY_SECONDS
+                return Outlook.NEW_EXIT_SOON if is_worth_waiting else Outlook.NEW_EXIT_LATER
+            if site.supply.denial is None:
                 return Outlook.NEW_EXIT_SOON
             if now < tried.at + HANDOVER_SECONDS and self._has_other_proxy(site):
                 return Outlook.NEW_EXIT_SOON

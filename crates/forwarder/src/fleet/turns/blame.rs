@@ -184,6 +184,9 @@ impl Attempts {
         leaves_exit: bool,
     ) {
         let exit = Arc::clone(&about.exit);
+        if exit.lease.is_api_unavailable() {
+            return; // The page would wait for the report in vain.
+        }
         let grant = about.exit.grant();
         let spec = failure.map(failure_report);
         if leaves_exit && !self.stays_for_other_crawl(about) {
