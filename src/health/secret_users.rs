@@ -1,4 +1,4 @@
-//! Counts the proxies that use each Secret, and how many of them are unhealthy.
+//! Counts the external proxies that use each Secret, and how many of them are unhealthy.
 //!
 //! Proxies with the same Secret share an account, so if most of them fail, their vendor is probably the cause. With these counts,
 //! a failed probe need not look at all proxies to find that out.
@@ -62,6 +62,10 @@ impl SecretUsers {
 }
 
 fn key(proxy: &MonitoredProxy) -> Option<(Option<String>, String)> {
-    let secret = proxy.credentials_secret.clone()?;
+    // Our own machines have no vendor. If many of them die, the brakes on replacing them apply.
+    let secret = proxy
+        .credentials_secret
+        .clone()
+        .filter(|_| !proxy.managed)?;
     Some((proxy.proxy.namespace.clone(), secret))
 }

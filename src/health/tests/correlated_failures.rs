@@ -171,6 +171,12 @@ async fn failures_of_most_proxies_with_one_secret_are_correlated() {
         correlated_reason(&harness.engine.verdict("good").unwrap()),
         None
     );
+    // A machine of ours would never be replaced if its failure were blamed on a vendor.
+    let mut machine = proxy_with_secret("machine", "wrong", "vendor");
+    machine.managed = true;
+    let verdict = harness.first_verdict(machine).await;
+    assert_eq!(verdict.reason, "ProxyAuthFailed");
+    assert_eq!(correlated_reason(&verdict), None);
 }
 
 /// The reason of the correlated failure of a managed proxy whose probe URL the operator may not
