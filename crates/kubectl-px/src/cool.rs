@@ -9,9 +9,12 @@ use crawl_api::cooldown::{ProxyCooldown, ProxyCooldownSpec};
 use crawl_api::lease::LEASE_GROUP;
 use crawl_api::proxy::Proxy;
 use crawl_api::{site, target};
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::api::Patch;
 use kube::{Api, ResourceExt};
 use runtime_kit::{Clock, SystemClock};
+use serde_json::json;
 
 pub(crate) use self::forgive::Forgive;
 use crate::batches;
@@ -19,7 +22,7 @@ use crate::duration::parse_timeout;
 use crate::error::Error;
 use crate::lease::flags::check_site;
 use crate::selection::Selection;
-use crate::session::{KubeFlags, post_params};
+use crate::session::{KubeFlags, Session, patch_params, post_params};
 use crate::terminal::{exit_code, print, print_to_stderr};
 
 const PLURAL: &str = "proxycooldowns";
@@ -63,9 +66,15 @@ impl Cool {
             let cooldown = ProxyCooldown::new("", spec);
             let params = post_params();
             let request = async || api.create(&params, &cooldown).await;
-            session.request_for(PLURAL, "create", request).await
+            match session.request_for(PLURAL, "create", request).await {
+                Ok(created) => Ok(format!("{} created\n", qualified_name(&created))),
+                Err(error) => match error.existing_name() {
+                    Some(name) => prolong(&session, name, until).await,
+                    None => Err(error),
+                },
+            }
         };
-        let report = |created| print(&format!("{} created\n", qualified_name(&created)));
+        let report = |line: String| print(&line);
         batches::send(&proxies, create, report).await?;
         if self.selection.is_group()
             && let Some(Ok(domain)) = self.target.as_deref().map(target::registrable)
@@ -78,6 +87,23 @@ impl Cool {
         }
         Ok(())
     }
+}
+
+/// Lets an exit's present cooldown for the site last at least `until`, and returns the line to print.
+async fn prolong(session: &Session, name: &str, until: Timestamp) -> Result<String, Error> {
+    let present: ProxyCooldown = session.get(name).await?;
+    if present.spec.until.0 >= until {
+        return Ok(format!(
+            "{} already lasts longer\n",
+            qualified_name(&present)
+        ));
+    }
+    let api: Api<ProxyCooldown> = session.api();
+    let patch = Patch::Merge(json!({"spec": {"until": Time(until)}}));
+    let params = patch_params();
+    let request = async || api.patch(name, &params, &patch).await;
+    session.request_for(PLURAL, "patch", request).await?;
+    Ok(format!("{} prolonged\n", qualified_name(&present)))
 }
 
 fn qualified_name(cooldown: &ProxyCooldown) -> String {

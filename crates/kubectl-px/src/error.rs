@@ -71,6 +71,11 @@ impl Error {
             .is_some_and(|details| details.kind == "proxyleases")
     }
 
+    /// The name of the object that has made a create fail by existing already.
+    pub(crate) fn existing_name(&self) -> Option<&str> {
+        self.details(409).map(|details| details.name.as_str())
+    }
+
     /// The details of the server's error, if it has this status code.
     fn details(&self, code: u16) -> Option<&StatusDetails> {
         let Self::Request(kube::Error::Api(status)) = self else {
