@@ -249,14 +249,14 @@ def test_asyncio_is_never_blocked(leases: Leases, monkeypatch: pytest.MonkeyPatc
     async def crawl() -> None:
         loop = asyncio.get_running_loop()
 
-        async def send_if_loop_runs(api: Api, method: str, path: str, *arguments: Any) -> Any:
+        async def send_if_loop_runs(api: Api, method: str, path: str, *arguments: Any, **options: Any) -> Any:
             empty_task = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop)
             if not blocked:
                 _, unfinished = await asyncio.wait([asyncio.wrap_future(empty_task)], timeout=20)
                 if unfinished:
                     blocked.append(f"{method} {path}")
             requests_sent.append(path.rpartition("/")[2])
-            return await send(api, method, path, *arguments)
+            return await send(api, method, path, *arguments, **options)
 
         with monkeypatch.context() as patch:
             patch.setattr(Api, "_call", send_if_loop_runs)

@@ -16,7 +16,7 @@ from crawling.node import connect
 from crawling.proxy_sites import apply_site, site_status
 from crawling.rounds import send
 from crawling.run import MIDDLEWARE, Run, crawl, pages
-from crawling.system import administer, cooldowns, killed, kubectl, objects, pools, wait_for
+from crawling.system import administer, cooldowns, killed, kubectl, objects, pod, pools, wait_for
 from crawling.web import EXITS, FORBIDDEN, WORKER
 from libraries import FETCH, each_engine
 
@@ -179,7 +179,9 @@ def test_a_ceiling_holds_while_crawlers_join_and_are_killed_and_the_server_resta
 
         def start_session(name):
             options = {"pool": "six", "ttl": 10, "max_leases": 2, "requests_per_proxy": 1}
-            return stack.enter_context(Crawler("requests", f"{url}/{name}", **options))
+            # In the same pod, the next crawler would delete the leases of a killed one.
+            own_pod = stack.enter_context(pod())
+            return stack.enter_context(Crawler("requests", f"{url}/{name}", own_pod, **options))
 
         def start_spider(name):
             settings = {

@@ -15,6 +15,8 @@ pub const LABEL_POOL: &str = "crawl.example.com/pool";
 /// Label of a lease: a random name of the client process that holds it. That client reports its final request counts before it
 /// deletes the lease.
 pub const LABEL_CLIENT: &str = "crawl.example.com/client";
+/// Label of a lease that ends with its client process: the network namespace in which that process shows that it is alive.
+pub const LABEL_NETWORK: &str = "crawl.example.com/network";
 
 /// Finalizer of a managed Proxy. Removed after its instance was deleted.
 pub const FINALIZER_INSTANCE: &str = "crawl.example.com/instance";

@@ -154,7 +154,7 @@ impl LeaseClient {
     }
 }
 
-fn delete_params(uid: Option<&str>) -> DeleteParams {
+pub(crate) fn delete_params(uid: Option<&str>) -> DeleteParams {
     let preconditions = uid.map(|uid| Preconditions {
         uid: Some(uid.to_owned()),
         resource_version: None,
@@ -167,7 +167,7 @@ fn delete_params(uid: Option<&str>) -> DeleteParams {
 
 /// Turns the answer to a delete into a success if the lease is gone. A 409 means that its name has another uid by now.
 /// A 404 for the whole API does not show that the lease is gone.
-fn accept_gone<T>(deleted: Result<T, Error>) -> Result<(), Error> {
+pub(crate) fn accept_gone<T>(deleted: Result<T, Error>) -> Result<(), Error> {
     let is_gone = |error: &Error| {
         error
             .status()

@@ -260,7 +260,10 @@ fn record_loss(fleet: &Fleet, id: LeaseId, exit: &Exit) {
     let is_news = exit.set_gone();
     if is_news {
         fleet.update(|table, _| table.state.record_loss(id));
-        exit.close_tunnels(None);
+        // Nobody has taken away a lease that a restore has lost, so its tunnels get their time to finish.
+        if !exit.lease.has_vanished() {
+            exit.close_tunnels(None);
+        }
         exit.lease.start_release();
     }
 }

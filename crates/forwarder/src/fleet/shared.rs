@@ -99,6 +99,7 @@ impl Fleet {
         let leases = LeaseClient::new(client.clone(), namespace)
             .with_manual_turns()
             .with_clock(Arc::clone(&clock))
+            .with_cleanup()
             .on_notice(move |notice| {
                 // The leases of a crawl move all the time, and a session has a warning of its own.
                 if !matches!(notice, Notice::OtherExit { .. }) {

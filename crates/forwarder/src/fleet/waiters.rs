@@ -77,7 +77,8 @@ pub(super) async fn watch_waiting_leases(fleet: &Fleet) -> Infallible {
                 fleet.log.warn_once(text);
             },
             // The watch is tried again, and the renewals of our own leases already warn of an outage.
-            Ok(Event::InitApply(Err(_)) | Event::Apply(Err(_))) | Err(_) => {},
+            Err(_) => fleet.leases.suspect_restore(),
+            Ok(Event::InitApply(Err(_)) | Event::Apply(Err(_))) => {},
         }
     }
     std::future::pending().await

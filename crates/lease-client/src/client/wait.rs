@@ -11,6 +11,7 @@ use kube::api::WatchParams;
 use kube::core::WatchEvent;
 
 use super::LeaseClient;
+use crate::leftovers::Leftovers;
 use crate::{Error, Lease};
 
 /// How long after `waitSeconds` the server may still answer.
@@ -85,6 +86,7 @@ impl LeaseClient {
                 },
             }
             has_credentials = false;
+            let _waiting = self.leftovers.as_ref().map(Leftovers::note_waiting);
             let change = self.changes(&lease).await.next().await;
             match change {
                 // The lease from the event is used without reading it again. In a full pool, others wait for the slot, so

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec, mark_random_id};
 use crawl_api::names::LABEL_CLIENT;
+use futures::FutureExt;
 use kube::ResourceExt;
 use kube::api::{ApiResource, DynamicObject, PostParams};
 use serde_json::json;
@@ -64,6 +65,9 @@ impl LeaseClient {
         let mut object = new_object(&Self::new_name(), spec);
         object.metadata.annotations = Some(annotations);
         mark_random_id(&mut object.metadata);
+        if let Some(leftovers) = &self.leftovers {
+            leftovers.mark(&mut object);
+        }
         self.hold_object(object, spec).await
     }
 
@@ -103,6 +107,7 @@ impl LeaseClient {
         abandoned: CancellationToken,
     ) -> Result<HeldLease, Error> {
         let name = object.name_any();
+        let _claim = self.leftovers.as_ref().map(|it| it.claim(&name));
         let params = PostParams::default();
         // An abandoned create is still awaited for a while. If our delete arrived before it, the lease would stay.
         let too_late = async {
@@ -139,7 +144,9 @@ impl LeaseClient {
         let keeper = Arc::new(Keeper::new(self.clone(), lease)?);
         self.outbox.add(&keeper);
         let stop = self.closing.child_token();
-        let task = Arc::clone(&keeper).run(lease.clone(), stop.clone());
+        let claim = self.leftovers.as_ref().map(|it| it.claim(lease.name()));
+        let run = Arc::clone(&keeper).run(lease.clone(), stop.clone());
+        let task = run.map(move |()| drop(claim));
         Ok(HeldLease {
             keeper,
             task: self.tasks.spawn(task),

@@ -187,7 +187,7 @@ class Api:
             return None
         answers = [_decode(item) for item, _ in zip(answer["items"], items, strict=True)]
         if any(map(is_object_missing, answers)):
-            self._leftovers.suspect()
+            self._leftovers.note_missing_lease()
         return answers
 
     def is_temporary(self, error: LeaseError) -> bool:
@@ -300,7 +300,7 @@ class Api:
                 failure = self._note_refusal(response)
                 self.availability.note_failure(failure, is_renewal=False)
                 if is_object_missing(failure):
-                    self._leftovers.suspect()
+                    self._leftovers.note_missing_lease()
                 if not self.is_temporary(failure):
                     raise failure
                 retry_after = failure.retry_after

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from .. import _background
 from .._kube.api import PATIENCE, Api, Lease, exceeds_quota, is_outage
+from .._kube.process import this_process
 from ..errors import ApiError, NoProxyAvailable
 from . import request_ids
 from .wanted import Wanted
@@ -24,6 +25,7 @@ class Create:
         else:
             self._metadata = {"generateName": "crawler-"}
             self._spec["requestID"] = request_ids.take(api.namespace, wanted)
+            this_process().claim(self._spec["requestID"])
         request = api.create(self._metadata, self._spec, patience=patience)
         self._task: asyncio.Task[Lease] = _background.keep_running(request)
         #: Whether `find_lease` searches for the lease if the request gets no answer. It does not search for a lease
@@ -39,6 +41,11 @@ class Create:
         if is_denied and not self._wanted.name:
             request_ids.put_back(self._spec["requestID"], self._api.namespace, self._wanted)
         return self._task.result()
+
+    def end(self) -> None:
+        """Call it once, when the lease has been deleted or has ended. Should it come back, it is then a leftover."""
+        if not self._wanted.name:
+            this_process().drop_claim(self._spec["requestID"])
 
     async def find_lease(self) -> Lease | None:
         """Returns the lease that the request has made, even if its answer was lost."""

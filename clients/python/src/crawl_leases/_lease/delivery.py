@@ -126,6 +126,7 @@ class Delivery:
                 await self._api.delete(lease.name, math.inf)
         except Exception as error:
             log.warning("the server did not get the release of a lease: %s", as_lease_error(error))
+        create.end()
 
     # --- The wait for both ---------------------------------------------------------------------
 
