@@ -63,6 +63,14 @@ impl Identities {
         Arc::clone(self.0.lock().entry(json).or_insert(identity))
     }
 
+    /// Returns the one copy of a stored identity. Only the first of its many leases decodes it.
+    pub(super) fn share_stored(&self, json: &[u8]) -> serde_json::Result<Arc<Identity>> {
+        if let Some(known) = self.0.lock().get(json) {
+            return Ok(Arc::clone(known));
+        }
+        Ok(self.share(&decode(json)?))
+    }
+
     pub(super) fn drop_unused(&self) {
         let mut all = self.0.lock();
         all.retain(|_, identity| Arc::strong_count(identity) > 1);
@@ -92,7 +100,7 @@ fn encode(user: &User) -> Vec<u8> {
     serde_json::to_vec(&fields).expect("an identity has a JSON form")
 }
 
-pub(super) fn decode(json: &[u8]) -> serde_json::Result<User> {
+fn decode(json: &[u8]) -> serde_json::Result<User> {
     let fields: Fields<'_> = serde_json::from_slice(json)?;
     Ok(User {
         name: fields.name.into_owned(),

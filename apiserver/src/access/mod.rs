@@ -363,7 +363,7 @@ impl HolderAccess {
         &self,
         store: &dyn Store,
     ) -> Result<HashMap<Arc<str>, Arc<Identity>>, store::Error> {
-        record::read_all(store, |user| self.identities.share(user)).await
+        record::read_all(store, &self.identities).await
     }
 
     /// Adds a lease that was read at the start, with its stored holder.

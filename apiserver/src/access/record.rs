@@ -7,12 +7,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use aggregated_api::auth::User;
 use aggregated_api::store::pages::read_each;
 use aggregated_api::store::{Error, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Op, Store};
 use bytes::Bytes;
 
-use super::identity::{self, Identity};
+use super::identity::{Identities, Identity};
 
 /// The key of a record is this prefix and the uid of the lease.
 const KEY_PREFIX: &str = "/internal/holders/";
@@ -46,18 +45,19 @@ pub(super) async fn write(store: &dyn Store, ops: Vec<Op>) -> Result<(), Error> 
     Ok(())
 }
 
-/// All stored identities, by the uid of the lease. Each passes through `share` as soon as it is decoded, because a copy
+/// All stored identities, by the uid of the lease. Each joins `identities` as soon as it is read, because a copy
 /// for each lease would take more memory than the running server needs.
 pub(super) async fn read_all(
     store: &dyn Store,
-    share: impl Fn(&User) -> Arc<Identity>,
+    identities: &Identities,
 ) -> Result<HashMap<Arc<str>, Arc<Identity>>, Error> {
     let mut holders = HashMap::new();
     read_each(store, KEY_PREFIX, None, |stored| {
-        let user = identity::decode(&stored.value)
+        let holder = identities
+            .share_stored(&stored.value)
             .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
         let lease_uid = stored.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
-        holders.insert(lease_uid.into(), share(&user));
+        holders.insert(lease_uid.into(), holder);
         Ok(())
     })
     .await?;
