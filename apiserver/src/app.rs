@@ -40,6 +40,7 @@ use crate::leader_election::Candidate;
 use crate::lease_api::{LeaseApi, LeaseApiConfig, check};
 use crate::serving_certificate::{ManagedCertificate, expiry_metric};
 use crate::storage::OpenedStore;
+use crate::watches::Watches;
 use crate::{admission, backup, data_format, memory, replication, storage, watches};
 
 /// How long a new leader waits for the lists of its watches before it handles requests.
@@ -165,6 +166,18 @@ impl Startup {
             replication,
         } = self.prepare_store_access(&opened).await?;
         let admission = self.start_admission(&clients.main)?;
+        let role = match candidate {
+            Some(candidate) => Role::Candidate(candidate),
+            None => {
+                let namespaces = &self.args.namespaces;
+                Role::OnlyReplica(Watches::start(
+                    &self.tasks,
+                    &self.health,
+                    &clients.main,
+                    namespaces,
+                ))
+            },
+        };
         let server = Server::start(ServerConfig {
             authentication_client: clients.authentication,
             authorization_client: clients.authorization.clone(),
@@ -206,7 +219,7 @@ impl Startup {
                 patience: self.args.lease_ban_after,
                 first_cooldown: self.args.lease_cooldown,
             },
-            namespaces: self.args.namespaces,
+            namespaces: self.args.namespaces.clone(),
         })?;
 
         let namespaces = Arc::clone(&lease_api.context.namespaces);
@@ -223,9 +236,9 @@ impl Startup {
             tasks: self.tasks.clone(),
             leading,
         };
-        match candidate {
-            None => leader.start(&self.health).await?,
-            Some(candidate) => leader.spawn_election(candidate),
+        match role {
+            Role::OnlyReplica(watches) => leader.start(watches).await?,
+            Role::Candidate(candidate) => leader.spawn_election(candidate, self.args.namespaces),
         }
         let usage = Arc::clone(&lease_api.context.usage);
         let server = server
@@ -364,6 +377,13 @@ struct StoreAccess {
     replication: Option<Replication>,
 }
 
+/// How this replica becomes the leader.
+enum Role {
+    /// It has the store to itself, so its watches list their objects while it reads the store.
+    OnlyReplica(Watches),
+    Candidate(Candidate),
+}
+
 /// One client per purpose. They may have the same identity.
 struct Clients {
     main: Client,
@@ -384,9 +404,8 @@ struct Leader {
 }
 
 impl Leader {
-    /// Restores the leases, and starts watches and controllers. `health` gets the readiness checks of the watches.
-    /// It is `self.health`, except after an election (see [`Self::start_when_elected`]).
-    async fn start(&self, health: &Health) -> anyhow::Result<()> {
+    /// Restores the leases, handles the events of the watches, and starts the controllers.
+    async fn start(&self, watches: Watches) -> anyhow::Result<()> {
         data_format::check_and_record(&*self.store).await?;
         // Values are encrypted anew before the restore, because that changes the versions that the allocator
         // remembers.
@@ -404,7 +423,7 @@ impl Leader {
             .context("the store cannot be read")?;
         let restored = self.context.restore().await;
         restored.context("leases cannot be restored (for unreadable data, run the version that wrote it, or restore a backup: see docs/operate/store.md)")?;
-        watches::start(&self.tasks, health, &self.client, &self.context);
+        watches.deliver_to(self.context.clone());
         self.context.spawn(&self.tasks);
         let heartbeat = self.context.clone().run_heartbeat(self.client.clone());
         let heartbeat = self.tasks.shutdown().run_until_cancelled_owned(heartbeat);
@@ -416,12 +435,12 @@ impl Leader {
     }
 
     /// Runs [`Self::start_when_elected`] in the background.
-    fn spawn_election(self, candidate: Candidate) {
+    fn spawn_election(self, candidate: Candidate, namespaces: Vec<String>) {
         let tasks = self.tasks.clone();
         let elected = self
             .health
             .ready_flag("leader", "the leader is not known yet");
-        let election = Box::pin(self.start_when_elected(candidate, elected));
+        let election = Box::pin(self.start_when_elected(candidate, elected, namespaces));
         let until_stop = tasks.shutdown().run_until_cancelled_owned(election);
         tasks.spawn_job("leader election", async {
             until_stop.await.unwrap_or(Ok(())) // None: the process stops.
@@ -434,6 +453,7 @@ impl Leader {
         self,
         candidate: Candidate,
         elected: ReadyFlag,
+        namespaces: Vec<String>,
     ) -> anyhow::Result<()> {
         candidate.campaign(&elected).await;
         tracing::info!("this replica is the leader");
@@ -453,7 +473,8 @@ impl Leader {
         // The watches get a `Health` of their own at first, so that a replica that was ready as a follower stays ready
         // while they list their objects.
         let watch_health = Health::new();
-        self.start(&watch_health).await?;
+        let watches = Watches::start(&self.tasks, &watch_health, &self.client, &namespaces);
+        self.start(watches).await?;
         let clock = &self.context.clock;
         let give_up = clock.elapsed() + MAX_LIST_WAIT;
         while watch_health.ready().is_err() && clock.elapsed() < give_up {

@@ -53,11 +53,6 @@ impl ClusterCache {
         }
     }
 
-    /// What the watches cover.
-    pub fn scopes(&self) -> &[Scope] {
-        &self.scopes
-    }
-
     pub fn is_watched(&self, namespace: &str) -> bool {
         self.scopes.iter().any(|scope| scope.contains(namespace))
     }

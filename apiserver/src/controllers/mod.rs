@@ -48,7 +48,7 @@ use self::proxy_credentials::CredentialReads;
 use crate::access::HolderAccess;
 use crate::allocator::Allocator;
 use crate::allocator::lease::LeaseKey;
-use crate::cluster::cache::ClusterCache;
+use crate::cluster::cache::{ClusterCache, WatchState};
 use crate::cluster::lookup::ClusterLookup;
 use crate::ended_leases::EndedLeases;
 use crate::metrics::Metrics;
@@ -113,6 +113,8 @@ impl ControllerContext {
             "proxy credentials",
             self.clone().read_credentials(),
         );
+        let required_secrets = self.clone().read_required_secrets();
+        spawn(spawner, "required Secrets", required_secrets);
         spawn(
             spawner,
             "lease retention",
@@ -126,6 +128,13 @@ impl ControllerContext {
         spawn(spawner, "leases of missing pods", missing_pods);
         let lost_access = self.clone().end_leases_without_access();
         spawn(spawner, "leases without access", lost_access);
+    }
+
+    /// Waits while proxies and pools are listed. No lease is granted until then, so other work should not delay that.
+    async fn wait_for_lists(&self) {
+        while self.cluster.proxies_and_pools_watch() == WatchState::Starting {
+            self.clock.sleep(SYNC_POLL_INTERVAL).await;
+        }
     }
 
     /// Does `work` for all items, concurrently.

@@ -3,6 +3,9 @@
 //! The status of a `Proxy` says which version of which Secret has the credentials that the proxy accepts. Each
 //! version is read once, and the proxy gets no leases until then. So a create finds the credentials in memory.
 //!
+//! After a start, it would take too long to read the Secrets of all proxies first. So the proxies of the first list count
+//! as usable while their Secrets are read in the background, and a request that needs one has it read at once.
+//!
 //! An instance keeps its credentials when their Secret changes. They are then in a copy that the operator has made.
 
 use std::collections::HashMap;
@@ -11,21 +14,25 @@ use std::time::Duration;
 
 use crawl_api::proxy_credentials::{allows_endpoint, copy_name, original_of};
 use crawl_api::proxy_secret::ProxySecret;
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use runtime_kit::shell;
 use tokio::sync::Notify;
 
-use super::ControllerContext;
+use super::{ControllerContext, next_work};
 use crate::allocator::proxy_auth::ProxyAuth;
 use crate::allocator::proxy_info::ProxyInfo;
+use crate::cluster::cache::WatchState;
 use crate::cluster::lookup::LookupError;
 
 /// The time after which a Secret that could not be used is read again.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The delay grows by this time for each proxy that waits, so that many of them do not keep the API server busy.
 const RETRY_DELAY_PER_PROXY: Duration = Duration::from_millis(10);
+/// The most Secrets that are read in the background at a time. More would delay the reads for which requests wait.
+const BACKGROUND_READS: usize = 4;
 
 /// Proxies whose credentials must be read.
 #[derive(Debug, Default)]
@@ -73,6 +80,7 @@ impl CredentialReads {
             due: now + delay,
             has_failed: true,
         });
+        self.added.notify_one();
     }
 
     /// Takes the proxies whose reads are due. These count as running until [`Self::finish_reads`].
@@ -125,14 +133,17 @@ impl ControllerContext {
         let Some(auth) = &proxy.auth else {
             return self.allocator.observe_proxy(proxy);
         };
+        let is_first_list = self.cluster.proxies_and_pools_watch() == WatchState::Starting;
         let credentials = match self.unchanged_auth(&proxy, auth) {
             Some(known) => known.credentials,
-            None => auth.credentials.clone(),
+            None if is_first_list => auth.credentials.clone(),
+            None => Some(auth.secret_content()),
         };
-        // Credentials that were not read yet are an error too.
-        let must_read = credentials.is_err();
-        self.allocator
-            .observe_proxy(proxy.clone().with_credentials(credentials));
+        let must_read = !matches!(credentials, Some(Ok(_)));
+        self.allocator.observe_proxy(match credentials {
+            Some(credentials) => proxy.clone().with_credentials(credentials),
+            None => proxy.clone(),
+        });
         if must_read {
             self.credential_reads.add(proxy, self.clock.elapsed());
         }
@@ -151,6 +162,7 @@ impl ControllerContext {
 
     /// Runs the controller, which reads each Secret when it is due.
     pub(super) async fn read_credentials(self) {
+        self.wait_for_lists().await;
         loop {
             let added = self.credential_reads.added.notified();
             let now = self.clock.elapsed();
@@ -165,11 +177,26 @@ impl ControllerContext {
                 }
                 continue;
             }
-            self.for_each(due, |context, proxy| async move {
-                context.read_credentials_of(proxy).await;
+            futures::stream::iter(due)
+                .for_each_concurrent(BACKGROUND_READS, |proxy| self.read_credentials_of(proxy))
+                .await;
+            self.credential_reads.finish_reads();
+        }
+    }
+
+    /// Runs the controller that reads the Secrets for which requests wait.
+    pub(super) async fn read_required_secrets(self) {
+        let notifiers = self.allocator.notifiers();
+        loop {
+            let take = || self.allocator.take_required_secrets();
+            let proxies = next_work(&notifiers.secrets, take).await;
+            self.for_each(proxies, |context, proxy| async move {
+                if proxy.has_unread_secret() {
+                    context.read_credentials_of(proxy).await;
+                }
+                notifiers.writes_finished.notify_waiters();
             })
             .await;
-            self.credential_reads.finish_reads();
         }
     }
 
@@ -181,6 +208,10 @@ impl ControllerContext {
         let (Some(known), Some(auth)) = (known, &proxy.auth) else {
             return; // There is a newer state, which was added if it needs credentials.
         };
+        let known_result = known.auth.and_then(|auth| auth.credentials);
+        if matches!(known_result, Some(Ok(_))) {
+            return; // It was read for a request.
+        }
         match self.read_secret(&proxy, auth).await {
             Ok(credentials) => {
                 let usable = proxy.with_credentials(Ok(Arc::new(credentials)));
@@ -188,7 +219,7 @@ impl ControllerContext {
             },
             Err(problem) => {
                 let problem: Arc<str> = problem.into();
-                let known_problem = known.auth.and_then(|auth| auth.problem());
+                let known_problem = known_result.and_then(Result::err);
                 if known_problem.as_ref() != Some(&problem) {
                     let namespace = &proxy.namespace;
                     let name = &proxy.name;

@@ -18,6 +18,7 @@ const LEASES_PER_SECOND: usize = 2000;
 
 impl ControllerContext {
     pub(super) async fn extend_restored_leases(self) {
+        self.wait_for_lists().await;
         loop {
             self.extend_all_leases().await;
             self.heartbeat.leases_extended.notified().await;

@@ -2,6 +2,9 @@
 //! [cluster cache](crate::cluster::cache).
 //!
 //! A watch tries again while kube-apiserver does not respond, or does not know the kind.
+//!
+//! kube-apiserver needs seconds to list a large fleet, so the watches begin while the store is still being read. They keep
+//! their events until the allocator is restored.
 
 mod namespaces;
 mod pods;
@@ -12,9 +15,10 @@ mod quotas;
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use k8s_openapi::NamespaceResourceScope;
 use kube::api::ObjectMeta;
 use kube::runtime::utils::Backoff;
@@ -25,6 +29,7 @@ use runtime_kit::decode::{Decoded, Unreadable, identity};
 use runtime_kit::tasks::Spawner;
 use runtime_kit::watch::{self, CompleteList, Lists, Scope};
 use serde::de::DeserializeOwned;
+use tokio::sync::SetOnce;
 
 pub use self::namespaces::watch_namespaces;
 use self::pods::PodHandler;
@@ -35,43 +40,79 @@ use crate::cluster::cache::WatchState;
 use crate::controllers::{ControllerContext, spawn};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The most events that the watches of a kind keep during the restore. They pause when they have that many.
+const MAX_KEPT_EVENTS: usize = 20_000;
 
-/// Starts all watches. `health` is not ready until all objects were listed.
-pub fn start(spawner: &Spawner, health: &Health, client: &Client, context: &ControllerContext) {
-    let starter = Starter {
-        spawner,
-        health,
-        client,
-        scopes: context.cluster.scopes(),
-    };
-    let context = || context.clone();
-    let all = watcher::Config::default();
-    starter.start(PoolHandler(context()), &all);
-    starter.start(ProxyHandler(context()), &all);
-    starter.start(PodHandler(context()), &all.clone().fields(pods::NOT_ENDED));
-    starter.start(QuotaHandler(context()), &all);
+/// Watches that run, but do not handle their events yet.
+pub struct Watches(Arc<SetOnce<ControllerContext>>);
+
+impl Watches {
+    /// Starts all watches. `health` is not ready until all objects were listed and handled.
+    ///
+    /// This process must already be the only one that can write to the store. Otherwise a list could be older than the
+    /// state of a proxy that another process has acted on.
+    pub fn start(
+        spawner: &Spawner,
+        health: &Health,
+        client: &Client,
+        namespaces: &[String],
+    ) -> Self {
+        let starter = Starter {
+            spawner,
+            health,
+            client,
+            scopes: Scope::of(namespaces),
+            context: Arc::default(),
+        };
+        let all = watcher::Config::default();
+        starter.start(PoolHandler, &all);
+        starter.start(ProxyHandler, &all);
+        starter.start(PodHandler, &all.clone().fields(pods::NOT_ENDED));
+        starter.start(QuotaHandler, &all);
+        Self(starter.context)
+    }
+
+    /// Passes the events so far, and all later ones, to a context that is restored.
+    pub fn deliver_to(self, context: ControllerContext) {
+        // Nobody has set it before, because this function consumes the watches.
+        drop(self.0.set(context));
+    }
 }
 
 struct Starter<'a> {
     spawner: &'a Spawner,
     health: &'a Health,
     client: &'a Client,
-    scopes: &'a [Scope],
+    scopes: Vec<Scope>,
+    context: Arc<SetOnce<ControllerContext>>,
 }
 
 impl Starter<'_> {
-    fn start<H: WatchHandler>(&self, handler: H, config: &watcher::Config) {
+    fn start<H: WatchHandler>(
+        &self,
+        handler: fn(ControllerContext) -> H,
+        config: &watcher::Config,
+    ) {
         let watches = self
             .scopes
             .iter()
             .map(|scope| (scope.clone(), scope.api(self.client)));
-        let events =
+        let mut events =
             watch::decoded_events::<_, ConstantBackoff>(watches.collect(), config, H::UNNEEDED);
         let ready = self.health.ready_flag(H::PLURAL, "not listed yet");
         let lists = Lists::new(self.scopes.iter().cloned());
-        let handled = handle_events(events, lists, handler, ready);
-        spawn(self.spawner, H::PLURAL, handled);
+        let context = Arc::clone(&self.context);
+        spawn(self.spawner, H::PLURAL, async move {
+            let kept = keep_events(&mut events, context.wait()).await;
+            let handler = handler(context.wait().await.clone());
+            handle_events(stream::iter(kept).chain(events), lists, handler, ready).await;
+        });
     }
+}
+
+/// Collects events until `end` completes, but at most [`MAX_KEPT_EVENTS`]. All others stay in the stream.
+async fn keep_events<E>(events: &mut (impl Stream<Item = E> + Unpin), end: impl Future) -> Vec<E> {
+    events.take(MAX_KEPT_EVENTS).take_until(end).collect().await
 }
 
 /// Handles the events of the watches of one kind.
@@ -240,5 +281,34 @@ fn is_installed(error: &watcher::Error) -> bool {
         | watcher::Error::WatchError(_)
         | watcher::Error::WatchFailed(_)
         | watcher::Error::NoResourceVersion => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::channel::{mpsc, oneshot};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn events_before_the_end_are_kept_and_later_ones_stay_in_the_stream() {
+        let (sender, mut events) = mpsc::unbounded();
+        let (end, ended) = oneshot::channel();
+        let mut keeping = Box::pin(keep_events(&mut events, ended));
+        sender.unbounded_send(1).unwrap();
+        sender.unbounded_send(2).unwrap();
+        assert!(futures::poll!(&mut keeping).is_pending());
+        end.send(()).unwrap();
+        sender.unbounded_send(3).unwrap();
+        assert_eq!(keeping.await, [1, 2]);
+        assert_eq!(events.next().await, Some(3));
+    }
+
+    #[tokio::test]
+    async fn events_beyond_the_limit_stay_in_the_stream() {
+        let mut events = stream::iter(0..);
+        let kept = keep_events(&mut events, std::future::pending::<()>()).await;
+        assert_eq!(kept.len(), MAX_KEPT_EVENTS);
+        assert_eq!(events.next().await, Some(MAX_KEPT_EVENTS));
     }
 }

@@ -5,7 +5,6 @@
 //! restore of etcd causes that, and ignoring the older state would leave the proxy unleasable.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crawl_api::proxy::{NotAccepting, Proxy};
 use kube::api::ObjectMeta;
@@ -17,9 +16,6 @@ use crate::allocator::disposition::REASON_PROXY_GONE;
 use crate::allocator::proxy_info::ProxyInfo;
 use crate::cluster::cache::WatchState;
 use crate::controllers::ControllerContext;
-
-/// How long a list of proxies waits for their credentials.
-const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct ProxyHandler(pub(super) ControllerContext);
 
@@ -69,12 +65,6 @@ impl WatchHandler for ProxyHandler {
             if !list.objects.contains(&uid) {
                 allocator.observe_proxy_deletion(&uid, REASON_PROXY_GONE);
             }
-        }
-        // After the first list, creates of leases are refused until this function returns, so the wait is limited.
-        let clock = &self.0.clock;
-        tokio::select! {
-            () = self.0.credential_reads.wait_until_read() => {},
-            () = clock.sleep(CREDENTIALS_TIMEOUT) => {},
         }
         if let Err(error) = self.0.delete_stale_endpoints(&list.scope).await {
             tracing::warn!(%error, "proxyendpoints of deleted proxies could not be deleted");

@@ -76,6 +76,7 @@ impl State {
         let lease = new.tracked(request, self.now + new.ttl);
         Ok(Some(Create::New(match decision {
             Decision::Granted(id) => {
+                self.require_secret(id)?;
                 if !self.session_facts(request).shares_exit_of(id) {
                     self.proxies.count_paced_grant(request, self.now);
                 }

@@ -134,9 +134,11 @@ struct ControllerWork {
     cooldowns: BTreeSet<CooldownKey>,
     /// Records of bans whose last write may have failed.
     bans: BTreeSet<BanKey>,
+    /// Proxies whose Secret is unread, and for which a request waits.
+    secrets: BTreeSet<ProxyId>,
 }
 
-/// The result depends on a pending write. Try again when it has finished.
+/// The result depends on a pending write, or on the read of a Secret. Try again when that has finished.
 #[derive(Debug)]
 pub(crate) struct WritePending;
 
@@ -202,6 +204,10 @@ impl State {
 
     pub(crate) fn has_condition_work(&self) -> bool {
         !self.work.conditions.is_empty()
+    }
+
+    pub(crate) fn has_secret_work(&self) -> bool {
+        !self.work.secrets.is_empty()
     }
 
     pub(crate) fn has_cooldown_work(&self) -> bool {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crawl_api::proxy_endpoint::REPORT_STEP;
 use jiff::Timestamp;
 
-use super::State;
+use super::{State, WritePending};
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
@@ -72,6 +72,24 @@ impl State {
         // The write can wait only if the proxy accepted leases before, and still does.
         let is_urgent = !accepting || !was_accepting;
         self.schedule_endpoint_write(id, is_urgent);
+    }
+
+    /// Fails if the Secret of a proxy is unread, and asks the controller to read it at once.
+    pub(crate) fn require_secret(&mut self, id: ProxyId) -> Result<(), WritePending> {
+        let info = self.proxies.get(id).and_then(|proxy| proxy.info());
+        if info.is_some_and(ProxyInfo::has_unread_secret) {
+            self.work.secrets.insert(id);
+            return Err(WritePending);
+        }
+        Ok(())
+    }
+
+    /// Takes the proxies for whose Secret a request waits.
+    pub(crate) fn take_required_secrets(&mut self) -> Vec<ProxyInfo> {
+        std::mem::take(&mut self.work.secrets)
+            .into_iter()
+            .filter_map(|id| self.proxies.get(id)?.info().cloned())
+            .collect()
     }
 
     /// Revokes the leases of a proxy whose object was deleted.

@@ -86,6 +86,9 @@ impl State {
         } else {
             self.plan_exchange(uid, request, offer, is_dry_run)
         };
+        if let Plan::Exchange(choice) = plan {
+            self.require_secret(choice.proxy)?;
+        }
         if !is_dry_run {
             self.log_plan(uid, plan, waiter.as_deref());
         }

@@ -65,19 +65,6 @@ impl Allocator {
         self.0.update(|state| state.observe_proxy(info));
     }
 
-    /// Changes the credentials of a proxy, unless it was changed or deleted while they were read.
-    pub fn observe_credentials(&self, info: ProxyInfo) {
-        self.0.update(|state| {
-            let known = state
-                .proxies()
-                .by_uid(&info.uid)
-                .and_then(|proxy| proxy.info());
-            if known.is_some_and(|known| known.resource_version == info.resource_version) {
-                state.observe_proxy(info);
-            }
-        });
-    }
-
     /// The latest state of a proxy; `None` if the object was deleted or is unknown.
     pub fn proxy(&self, uid: &str) -> Option<ProxyInfo> {
         let state = self.0.read();

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use super::Allocator;
 use super::pending_write::{PendingWaiter, PendingWrite};
 use super::shared_state::PendingWritesTimeout;
+use crate::allocator::engine::State;
 use crate::allocator::engine::decision::Decision;
 use crate::allocator::engine::decision_log::log_denial;
 use crate::allocator::engine::explain;
@@ -72,9 +73,16 @@ impl Allocator {
         lease: &NewLease,
     ) -> Result<Result<Decision<(ProxyInfo, SessionGrant)>, Denial>, PendingWritesTimeout> {
         let request = LeaseRequest::of(constraints);
-        self.0
-            .decide(&request, |state| Ok(state.preview(&request, lease)))
-            .await
+        let preview = |state: &mut State| {
+            let decision = state.preview(&request, lease);
+            if let Some(Decision::Granted((proxy, _))) = &decision
+                && let Some(id) = state.proxies().id(&proxy.uid)
+            {
+                state.require_secret(id)?;
+            }
+            Ok(decision)
+        };
+        self.0.decide(&request, preview).await
     }
 
     /// Says for each proxy that a lease chooses from whether the lease could get it.

@@ -13,6 +13,7 @@ mod namespace_api;
 pub(super) mod pending_write;
 mod quota_api;
 mod rotation_api;
+mod secret_api;
 pub mod session_api;
 pub(super) mod shared_state;
 mod site_api;

@@ -34,7 +34,7 @@ pub(crate) struct SharedState {
 /// The signals that wake the controllers, and the requests that wait for a write.
 #[derive(Debug, Default)]
 pub struct Notifiers {
-    /// A write has finished, or the state was corrected after one that failed.
+    /// A write has finished, the state was corrected after one that failed, or a required Secret was read.
     pub writes_finished: Notify,
     /// [`super::Allocator::next_end`] may have changed.
     pub expiry: Notify,
@@ -53,11 +53,15 @@ pub struct Notifiers {
     pub cooldowns: Notify,
     /// A site may have got a limit.
     pub sites: Notify,
+    /// A request waits for the Secret of a proxy.
+    pub secrets: Notify,
 }
 
-/// A request depends on pending writes, which did not finish in time.
+/// A request depends on pending writes or on the read of a Secret, which did not finish in time.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("earlier changes to leases of this proxy are still being stored; try again")]
+#[error(
+    "earlier changes to leases of this proxy are still being stored, or its Secret is being read; try again"
+)]
 pub struct PendingWritesTimeout;
 
 impl From<PendingWritesTimeout> for ApiError {
@@ -135,6 +139,7 @@ impl SharedState {
             (state.has_binding_work(), &notifiers.bindings),
             (state.has_endpoint_work(), &notifiers.endpoints),
             (state.has_condition_work(), &notifiers.conditions),
+            (state.has_secret_work(), &notifiers.secrets),
             (state.sessions().has_outdated(), &notifiers.sessions),
             (
                 state.next_cooldown_end() != next_cooldown_end || state.has_cooldown_work(),

@@ -18,8 +18,10 @@ pub struct ProxyAuth {
     pub is_drifted: bool,
     /// Set for a gateway at which a part of the user name chooses the exit.
     pub session: Option<ExitSession>,
-    /// The content of the Secret, or a message that says why it cannot be used and what to do.
-    pub credentials: Result<Arc<ProxySecret>, Arc<str>>,
+    /// The content of the Secret, or a message that says why it cannot be used and what to do. It is `None` while the
+    /// Secret is unread. The allocator counts on such a proxy, but [waits for the read](crate::allocator::Allocator::wait_for_secret)
+    /// before a lease gets it.
+    pub credentials: Option<Result<Arc<ProxySecret>, Arc<str>>>,
 }
 
 impl ProxyAuth {
@@ -27,14 +29,13 @@ impl ProxyAuth {
     /// credentials.
     pub(crate) fn unread(proxy: &Proxy) -> Option<Self> {
         let secret = proxy.status.as_ref()?.credentials_secret.clone()?;
-        let problem = format!("Secret {} has not been read yet", secret.name);
         Some(Self {
             secret,
             kind: proxy.present_login_kind(),
             is_managed: proxy.is_managed(),
             is_drifted: proxy.drifted_since().is_some(),
             session: proxy.spec.exit.session.clone(),
-            credentials: Err(problem.into()),
+            credentials: None,
         })
     }
 
@@ -46,8 +47,8 @@ impl ProxyAuth {
         token: i64,
         seed: &str,
     ) -> Result<Credentials, Arc<str>> {
-        let secret = self.credentials.as_ref().map_err(Arc::clone)?;
-        match (&**secret, &self.session) {
+        let secret = self.secret_content()?;
+        match (&*secret, &self.session) {
             (ProxySecret::Key(key), _) => Ok(key.binding_login(proxy_uid, token)),
             (ProxySecret::Password(stored), None) => Ok(stored.clone()),
             (ProxySecret::Password(stored), Some(session)) => {
@@ -59,6 +60,12 @@ impl ProxyAuth {
 
     /// Why the Secret cannot be used, if it cannot.
     pub fn problem(&self) -> Option<Arc<str>> {
-        self.credentials.as_ref().err().cloned()
+        self.secret_content().err()
+    }
+
+    /// The content of the Secret. An unread one is an error too.
+    pub(crate) fn secret_content(&self) -> Result<Arc<ProxySecret>, Arc<str>> {
+        let unread = || Err(format!("Secret {} has not been read yet", self.secret.name).into());
+        self.credentials.clone().unwrap_or_else(unread)
     }
 }

@@ -157,9 +157,14 @@ impl ProxyInfo {
             self.accepting = self.accepting.and(unavailable);
         }
         if let Some(auth) = &mut self.auth {
-            auth.credentials = credentials;
+            auth.credentials = Some(credentials);
         }
         self
+    }
+
+    pub(crate) fn has_unread_secret(&self) -> bool {
+        let auth = self.auth.as_ref();
+        auth.is_some_and(|auth| auth.credentials.is_none())
     }
 
     pub fn has_login_per_lease(&self) -> bool {

@@ -309,7 +309,7 @@ fn no_line_has_a_login() {
         is_managed: false,
         is_drifted: false,
         session: None,
-        credentials: Ok(Arc::new(ProxySecret::Password(login))),
+        credentials: Some(Ok(Arc::new(ProxySecret::Password(login)))),
     };
     let mut simulation = Simulation::new();
     let info = ProxyInfo {

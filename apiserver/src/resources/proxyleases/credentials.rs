@@ -41,7 +41,7 @@ impl SubresourceStrategy<ProxyLease> for Credentials {
         let action = "get the credentials of";
         strategy.check_holder(ctx, &lease, action).await?;
         strategy.check_usable(ctx, &mut lease, "used").await?;
-        let credentials = strategy.read_credentials(&lease)?;
+        let credentials = strategy.read_credentials(&lease).await?;
         let answer = LeaseCredentials {
             metadata: response_metadata(&lease),
             status: Some(credentials).filter(|_| !ctx.dry_run),
@@ -96,14 +96,14 @@ fn session_seed(lease: &ProxyLease) -> String {
 impl LeaseStrategy {
     /// The response to a repeated create: the lease with the credentials of its proxy. It is `None` if there are none
     /// to add.
-    pub(super) fn repeated_response(
+    pub(super) async fn repeated_response(
         &self,
         lease: &ProxyLease,
     ) -> Result<Option<Box<ProxyLease>>, ApiError> {
         if status::phase(lease) != LeasePhase::Bound {
             return Ok(None);
         }
-        let Some(proxy) = self.proxy_of(lease)? else {
+        let Some(proxy) = self.proxy_of(lease).await? else {
             return Ok(None);
         };
         if let Some(problem) = proxy.auth.as_ref().and_then(ProxyAuth::problem) {
@@ -112,8 +112,11 @@ impl LeaseStrategy {
         Ok(create_response(lease, &proxy))
     }
 
-    fn read_credentials(&self, lease: &ProxyLease) -> Result<LeaseCredentialsStatus, ApiError> {
-        let proxy = self.proxy_of(lease)?;
+    async fn read_credentials(
+        &self,
+        lease: &ProxyLease,
+    ) -> Result<LeaseCredentialsStatus, ApiError> {
+        let proxy = self.proxy_of(lease).await?;
         let endpoint = proxy.as_ref().and_then(|proxy| proxy.endpoint.as_ref());
         let (Some(proxy), Some(endpoint)) = (&proxy, endpoint) else {
             return Err(self.credentials_unavailable(lease, "the proxy has no address"));
@@ -133,12 +136,15 @@ impl LeaseStrategy {
         })
     }
 
-    /// The proxy of a lease. It is `None` if the `Proxy` was deleted.
-    fn proxy_of(&self, lease: &ProxyLease) -> Result<Option<ProxyInfo>, ApiError> {
+    /// The proxy of a lease, once its Secret was read. It is `None` if the `Proxy` was deleted.
+    async fn proxy_of(&self, lease: &ProxyLease) -> Result<Option<ProxyInfo>, ApiError> {
         let leased = lease
             .status
             .as_ref()
             .and_then(|status| status.proxy.as_ref());
+        if let Some(leased) = leased {
+            self.allocator.wait_for_secret(&leased.uid).await?;
+        }
         let proxy = leased.and_then(|leased| self.allocator.proxy(&leased.uid));
         if proxy.is_none() && self.cluster.proxies_and_pools_watch() == WatchState::Starting {
             return Err(not_listed("proxies"));

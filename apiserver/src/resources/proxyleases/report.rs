@@ -107,7 +107,8 @@ impl SubresourceStrategy<ProxyLease> for Report {
         }
 
         if spec.sender.is_some() {
-            self.tell_sender_its_proxy(ctx, &lease, spec, stage_on_arrival, &mut result)?;
+            self.tell_sender_its_proxy(ctx, &lease, spec, stage_on_arrival, &mut result)
+                .await?;
         }
         // Most reports change nothing in the lease, which is then not written.
         let must_store =
@@ -171,7 +172,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
 
 impl Report {
     /// Tells a sender which proxy the lease has now, because it may have missed the answer to an earlier report.
-    fn tell_sender_its_proxy(
+    async fn tell_sender_its_proxy(
         &self,
         ctx: &RequestCtx,
         lease: &ProxyLease,
@@ -189,7 +190,9 @@ impl Report {
         let is_unanswered_offer = spec.rotation.is_some() && result.rotation.is_none();
         if is_unanswered_offer && !ctx.dry_run {
             let offered = spec.binding.as_ref();
-            strategy.recall_rotation(ctx, lease, offered, stage_on_arrival, result)?;
+            strategy
+                .recall_rotation(ctx, lease, offered, stage_on_arrival, result)
+                .await?;
         }
         Ok(())
     }

@@ -90,3 +90,29 @@ async fn concurrent_creates_never_exceed_a_resource_quota() {
     });
     counted.await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
+async fn a_quota_from_the_time_without_the_server_applies_to_its_first_create() {
+    let mut cluster = TestCluster::start().await;
+    cluster.proxy("a", 64, "203.0.113.1", &json!({}));
+    cluster.accepting("a").await;
+    let leases: Api<ProxyLease> = Api::namespaced(crawler(&cluster).await, &cluster.namespace);
+    let params = PostParams::default();
+    let first = ProxyLease::new("first", ProxyLeaseSpec::default());
+    leases.create(&params, &first).await.unwrap();
+
+    cluster.kill();
+    let hard = format!("--hard={COUNT}=1");
+    cluster.kubectl(&["-n", &cluster.namespace, "create", "quota", "one", &hard]);
+    cluster.serve();
+    let second = ProxyLease::new("second", ProxyLeaseSpec::default());
+    let answer = devcluster::wait_for("an answer", super::DEADLINE, async || {
+        Ok(match leases.create(&params, &second).await {
+            Err(kube::Error::Api(status)) if status.code >= 500 => None,
+            answer => Some(answer),
+        })
+    });
+    let refusal = answer.await.unwrap().unwrap_err().to_string();
+    assert!(refusal.contains("exceeded quota: one, "), "{refusal}");
+}

@@ -45,7 +45,7 @@ impl Server {
             is_managed: false,
             is_drifted: false,
             session: None,
-            credentials: Err("not read yet".into()),
+            credentials: None,
         });
         self.context.observe_proxy(proxy);
         self.credentials_read().await;
@@ -81,7 +81,7 @@ fn proxy_name(status: &Value) -> &str {
 }
 
 /// Computes the URL with the login that a lease with this status must have.
-fn url_of(status: &Value) -> String {
+pub(super) fn url_of(status: &Value) -> String {
     let uid = status["proxy"]["uid"].as_str().unwrap();
     let key = SigningKey::new(KEY).unwrap();
     let login = key.binding_login(uid, token(status));

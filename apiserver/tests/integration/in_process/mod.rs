@@ -37,6 +37,7 @@ mod sites;
 mod store_outage;
 mod stored_data;
 mod targets;
+mod unread_secrets;
 mod usage;
 mod waiting;
 
@@ -160,6 +161,8 @@ impl Authenticator for HeaderAuthenticator {
 struct FakeLookup {
     /// The Secret that every name stands for. While it is `None`, the server is forbidden to read Secrets.
     secret: Mutex<Option<Secret>>,
+    /// Whether a read of a Secret has begun that never ends.
+    is_stalled: Mutex<bool>,
     /// The labels of every namespace.
     labels: Mutex<BTreeMap<String, String>>,
     namespaces: Mutex<ClusterNamespaces>,
@@ -188,7 +191,15 @@ impl ClusterLookup for FakeLookup {
     }
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>, LookupError> {
-        let secret = self.secret.lock().clone();
+        if name == unread_secrets::SILENT {
+            *self.is_stalled.lock() = true;
+            std::future::pending::<()>().await;
+        }
+        let secret = self
+            .secret
+            .lock()
+            .clone()
+            .filter(|_| name != unread_secrets::FORBIDDEN);
         secret.map(Some).ok_or_else(|| {
             let status = Status::failure("forbidden", "Forbidden").with_code(403);
             LookupError {
@@ -367,7 +378,7 @@ impl Server {
             kind: crawl_api::logins::LoginKind::Shared,
             is_drifted: false,
             session,
-            credentials: Err("not read yet".into()),
+            credentials: None,
         });
         self.context.observe_proxy(proxy);
         self.credentials_read().await;
