@@ -8,13 +8,15 @@ use bench_support::table::{Goal, Row};
 use bench_support::{machine, process};
 use crawl_api::lease::ProxyLease;
 use http::HeaderMap;
-use kube::Api;
-use kube::api::{ListMeta, ListParams};
+use kube::api::{DeleteParams, ListMeta, ListParams, PostParams};
+use kube::{Api, ResourceExt as _};
+use serde_json::{Value, json};
 
 use crate::environment::Operator;
 use crate::flags::Phase;
 use crate::leases::{self, Created, Objects};
 use crate::phases::{Bench, QUIET_PERIOD, number};
+use crate::pool::POOL;
 use crate::prepare::NAMESPACE;
 use crate::span::Measurement;
 use crate::usage::LEASE_APISERVER;
@@ -25,6 +27,8 @@ const OPERATOR_LIMIT_MIB: f64 = 512.0;
 const LEASE_APISERVER_LIMIT_MIB: f64 = 768.0;
 /// The goal for the peak of a server's start, as a multiple of the peak before the restart.
 const START_FACTOR: f64 = 1.15;
+/// The goal for the time from the start of lease-apiserver until it renews and grants leases.
+const RESTART_SECONDS: f64 = 10.0;
 /// The wait between the last delete and the measurement. lease-apiserver keeps changes in memory for up to a minute.
 const AFTER_BURST: Duration = Duration::from_secs(70);
 
@@ -86,15 +90,7 @@ impl Bench<'_> {
     pub(crate) async fn measure_restart_of_lease_apiserver(&mut self) -> Result<()> {
         let before = self.list_first_lease().await?;
         let running = process::peak_mib(self.env.lease_apiserver().pid())?;
-        let begin = self.env.clock.elapsed();
-        self.env.restart_lease_apiserver()?;
-        self.wait_until("lease-apiserver to serve again", async || {
-            Ok(self.list_first_lease().await.is_ok())
-        })
-        .await?;
-        let took = self.env.clock.elapsed().saturating_sub(begin);
-        let name = "restart: lease-apiserver answers through kube-apiserver after";
-        self.figure(name, "s", took.as_secs_f64());
+        self.measure_time_of_restart().await?;
 
         let mut latest = ListMeta::default();
         self.wait_until("lease-apiserver to write no more", async || {
@@ -108,6 +104,48 @@ impl Bench<'_> {
             "the restart has changed the number of leases"
         );
         self.peak_of_start(LEASE_APISERVER, self.env.lease_apiserver().pid(), running)
+    }
+
+    /// Restarts lease-apiserver, and measures when a client of kube-apiserver can renew its lease, and gets a new one
+    /// with its login.
+    async fn measure_time_of_restart(&mut self) -> Result<()> {
+        let leases = Api::<ProxyLease>::namespaced(self.env.client.clone(), NAMESPACE);
+        let params = PostParams::default();
+        let spec = json!({"poolRef": {"name": POOL}, "ttlSeconds": 3600});
+        let old = ProxyLease::new("before-restart", serde_json::from_value(spec)?);
+        let new = ProxyLease::new("after-restart", old.spec.clone());
+        let old_name = leases.create(&params, &old).await?.name_any();
+        let renewal = json!({});
+
+        let begin = self.env.clock.elapsed();
+        self.env.restart_lease_apiserver()?;
+        self.wait_until("a renewal", async || {
+            let renew = leases.create_subresource("renew", &old_name, &params, &renewal);
+            let answer: kube::Result<Value> = renew.await;
+            Ok(answer.is_ok())
+        })
+        .await?;
+        let renewed = self.env.clock.elapsed().saturating_sub(begin);
+        self.wait_until("a new lease with its login", async || {
+            let created = leases.create(&params, &new).await.ok();
+            let url = created.and_then(|lease| lease.status?.proxy_url);
+            Ok(url.is_some_and(|url| url.contains('@')))
+        })
+        .await?;
+        let granted = self.env.clock.elapsed().saturating_sub(begin);
+
+        self.figure(
+            "restart: a renewal succeeds after",
+            "s",
+            renewed.as_secs_f64(),
+        );
+        let name = "restart: a new lease has its URL after".to_owned();
+        let row = Row::new(name, "s", Some(granted.as_secs_f64()));
+        self.row(row.beside(Some(RESTART_SECONDS), "the goal", Some(Goal::AtMost(1.0))));
+        for name in [old_name, new.name_any()] {
+            leases.delete(&name, &DeleteParams::default()).await?;
+        }
+        Ok(())
     }
 
     /// Lists one lease. The metadata of the list has the store's revision, and `remainingItemCount` counts the other leases.
