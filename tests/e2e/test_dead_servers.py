@@ -115,6 +115,8 @@ def test_no_form_of_the_doctor_trusts_what_a_dead_operator_has_left(cluster: Own
     for form in ("", "--pool eu", "eu-1"):
         text = cluster.run(f"kubectl px doctor {form} -n default --as on-call || true")
         assert "The health of proxies is current only if it runs" in text
+    unchecked = cluster.run("kubectl px doctor eu-1 -o json -n default --as on-call || true")
+    assert json.loads(unchecked)["isStatusOutdated"] is None
 
     write_status(cluster, pods[0], READY)
     findings = json.loads(doctor(cluster, "-o json"))["findings"]

@@ -46,6 +46,13 @@ pub(crate) fn is_operator_down(findings: &[Finding]) -> bool {
     findings.any(|finding| finding.topic == Topic::Operator && finding.level == Level::Fail)
 }
 
+/// Like [`is_operator_down`], but `None` if the operator could not be checked.
+pub(super) fn is_status_outdated(findings: &[Finding]) -> Option<bool> {
+    let is_down = is_operator_down(findings);
+    let is_unchecked = |finding: &Finding| finding.subject == OPERATOR && finding.is_unchecked();
+    (is_down || !findings.iter().any(is_unchecked)).then_some(is_down)
+}
+
 /// Judges the operator by its pods alone, because the role `view` does not include Leases. `error`
 /// says why the Lease is unknown.
 async fn check_pods(session: &Session, pods: Option<&[Pod]>, error: &Error) -> Finding {

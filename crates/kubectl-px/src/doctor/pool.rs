@@ -21,7 +21,7 @@ use super::fleet::{check_fallback_budgets, mark_last_known};
 use super::history::{OUTDATED, read_events, render_history};
 use super::leasing;
 use super::next_step::{NextStep, next_proxy_step};
-use super::operator::is_operator_down;
+use super::operator::{is_operator_down, is_status_outdated};
 use super::pool_step::{check_pool, next_pool_step};
 use crate::error::Error;
 use crate::finding::{self, Finding, Scope};
@@ -203,7 +203,7 @@ impl PoolState {
         json!({
             "pool": self.pool,
             "members": self.members,
-            "isStatusOutdated": is_operator_down(&self.problems),
+            "isStatusOutdated": is_status_outdated(&self.problems),
             "findings": finding::to_json(&self.findings())["findings"],
             "events": self.events,
             "next": {"action": self.next.action.to_string(), "at": self.next.at},

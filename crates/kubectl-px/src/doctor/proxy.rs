@@ -19,7 +19,7 @@ use super::fleet::{check_access, check_templates, mark_last_known};
 use super::history::{OUTDATED, read_events, render_history};
 use super::holders::Holders;
 use super::next_step::{NextStep, next_proxy_step};
-use super::operator::{how_to_connect, is_operator_down};
+use super::operator::{how_to_connect, is_operator_down, is_status_outdated};
 use super::{dry_run, leasing, machines};
 use crate::error::Error;
 use crate::finding::{self, Finding, Scope};
@@ -282,7 +282,7 @@ impl ProxyState {
             "live": live,
             "liveError": live_error,
             "proxy": self.proxy,
-            "isStatusOutdated": is_operator_down(&self.findings),
+            "isStatusOutdated": is_status_outdated(&self.findings),
             "findings": finding::to_json(&self.findings)["findings"],
             "endpoint": endpoint,
             "endpointError": endpoint_error,
