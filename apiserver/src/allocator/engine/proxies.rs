@@ -3,6 +3,7 @@
 //! A `ProxyEndpoint` tells the operator how many leases a proxy has. The *disposition* of a proxy says whether its
 //! leases stay, are warned, or must end.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crawl_api::proxy_endpoint::REPORT_STEP;
@@ -12,6 +13,10 @@ use super::{State, WritePending};
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
+
+/// The number of next best proxies whose Secrets are read together with a required one. Concurrent requests all choose
+/// the same proxy, so each of them would otherwise wait for the reads of those before it.
+const SECRETS_READ_AHEAD: usize = 31;
 
 /// Whether a success at the time `at` must update `lastSuccessReportTime`, whose present value is `shown`. It must if
 /// the two differ by at least [`REPORT_STEP`]. Either direction counts, because the clock may have been set back.
@@ -84,11 +89,25 @@ impl State {
         Ok(())
     }
 
-    /// Takes the proxies for whose Secret a request waits.
+    /// Takes the proxies for whose unread Secret a request waits, or is likely to wait next.
     pub(crate) fn take_required_secrets(&mut self) -> Vec<ProxyInfo> {
-        std::mem::take(&mut self.work.secrets)
-            .into_iter()
-            .filter_map(|id| self.proxies.get(id)?.info().cloned())
+        let required = std::mem::take(&mut self.work.secrets);
+        let next: BTreeSet<_> = required
+            .iter()
+            .flat_map(|id| self.proxies.next_in_rank(*id, SECRETS_READ_AHEAD))
+            .filter(|id| !required.contains(id))
+            .collect();
+        let info = |id: &ProxyId| self.proxies.get(*id)?.info();
+        let unread_next = next
+            .iter()
+            .filter_map(info)
+            .filter(|it| it.has_unread_secret());
+        // A required one stays even if it was read meanwhile, so that its requests are notified.
+        required
+            .iter()
+            .filter_map(info)
+            .chain(unread_next)
+            .cloned()
             .collect()
     }
 

@@ -165,6 +165,22 @@ impl RankedProxies {
         sorted.any(|(ranks, is_included)| is_included && !ranks.is_empty())
     }
 
+    /// The free proxies with the same scheme that rank behind this one, best first.
+    pub(super) fn behind(&self, proxy: ProxyId) -> impl Iterator<Item = ProxyId> + '_ {
+        let from_own_rank = self.ranks.get(&proxy).and_then(|(scheme, rank)| {
+            Some(
+                self.by_scheme
+                    .get(SchemeSet::index(*scheme))?
+                    .range(*rank..),
+            )
+        });
+        from_own_rank
+            .into_iter()
+            .flatten()
+            .skip(1)
+            .map(|rank| rank.proxy)
+    }
+
     /// Free proxies with one of `schemes`, best first.
     pub(super) fn iter(&self, schemes: SchemeSet) -> impl Iterator<Item = Rank> + '_ {
         let mut sorted: Vec<_> = self

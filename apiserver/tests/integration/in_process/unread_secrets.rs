@@ -102,10 +102,28 @@ async fn holders_get_the_logins_of_their_leases_again() {
 }
 
 #[tokio::test]
+async fn the_secrets_of_the_next_best_proxies_are_read_with_that_of_the_best() {
+    let proxies = vec![proxy("best", 5), slow(proxy("next", 5))];
+    let server = restart(&Server::start().await, proxies).await;
+    granted(&server, "shop", &json!({})).await;
+    let result = async || {
+        server
+            .context
+            .allocator
+            .proxy("uid-next")?
+            .auth?
+            .credentials
+    };
+    assert!(server.until("the next Secret", result).await.is_ok());
+}
+
+#[tokio::test]
 async fn an_exchange_has_the_login_of_the_next_exit() {
-    let server = restart(&Server::start().await, vec![proxy("a", 1), proxy("b", 1)]).await;
+    let server = Server::start().await;
+    server.proxy_with_key("a", KEY).await;
     let spec = json!({"target": SITE, "keepsPace": true, "crawl": {"id": "c"}});
     granted(&server, "shop", &spec).await;
+    let server = restart(&server, vec![proxy("a", 1), proxy("b", 1)]).await;
     let offer = json!({"result": "OK", "rotation": {"idleMilliseconds": 0}});
     let report = server.report_status("shop", &offer).await;
     assert_eq!(report["rotation"]["outcome"], "Exchanged");
@@ -162,6 +180,8 @@ async fn limits_cooldowns_quotas_and_the_ends_of_logins_hold_from_the_first_mome
         .await;
     let kept = granted(&server, "kept", &json!({})).await;
     let ended = granted(&server, "ended", &json!({"target": SITE})).await;
+    let both = [token(&kept), token(&ended)];
+    server.bindings_with("a", &both).await;
     let ban = json!({"result": "Banned", "then": "Release"});
     server.report_status("ended", &ban).await;
 

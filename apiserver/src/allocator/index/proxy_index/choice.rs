@@ -80,6 +80,15 @@ impl ProxyIndex {
         }
     }
 
+    /// The proxies that are likely to be chosen after this one: the next `number` in each of its groups.
+    pub(crate) fn next_in_rank(&self, id: ProxyId, number: usize) -> impl Iterator<Item = ProxyId> {
+        self.get(id)
+            .into_iter()
+            .flat_map(|proxy| &proxy.groups)
+            .filter_map(|group| self.groups.get(group))
+            .flat_map(move |group| group.free.behind(id).take(number))
+    }
+
     /// How many wanted proxies the rules allow, as far as a short search finds them. It stops when it has `enough`.
     pub(crate) fn count_wanted(
         &mut self,
