@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crawl_api::lease::ProxyLease;
 use futures::future::join_all;
 use http::HeaderValue;
 use kube::ResourceExt;
@@ -169,9 +170,11 @@ async fn without_the_api_it_serves_through_its_leases_and_then_recovers() {
     assert!(later.works().await);
 
     let _server = start_lease_apiserver_with(cluster, "second", "memory").await;
-    open.wait_until_closed().await;
     wait_for("a new lease", async || {
-        short.try_open("account-1", shop).await.ok()
+        short.try_open("account-1", shop).await.ok()?;
+        let leases = fleet.leases().await;
+        let is_new = |lease: &ProxyLease| lease.spec.session.as_deref() == Some("account-1");
+        leases.iter().any(is_new).then_some(())
     })
     .await;
 }

@@ -124,6 +124,11 @@ async fn the_budget_of_the_fallback_pool_that_serves_a_lease_counts() {
 async fn outage_seconds_end_at_the_deadline_of_a_drain() {
     let (server, _) = with_lease().await;
     server.drain("proxy", 2);
-    let (_, renewal) = server.renew(&ALICE, "a").await;
+    let shows_drain = async || {
+        let (_, renewal) = server.renew(&ALICE, "a").await;
+        renewal["status"].get("drainDeadline")?;
+        Some(renewal)
+    };
+    let renewal = server.until("the drain", shows_drain).await;
     assert_eq!(renewal["status"]["outageSeconds"], 15 * 60 - TTL_SECONDS);
 }
