@@ -4,6 +4,7 @@ The leases have their default TTL, which no test waits for. `pytest -s` shows th
 """
 
 import os
+import socket
 import subprocess
 import threading
 import time
@@ -12,13 +13,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 import requests
 from crawling.node import connect
 from crawling.squid_crawls import Crawl, crawls
 from crawling.squid_pools import squid_pool
-from crawling.system import cooldowns, killed, objects, wait_for
+from crawling.system import TIMEOUT, cooldowns, killed, objects, reserve_port, wait_for
 from crawling.web import Site, Web
 
 from crawl_leases.requests import LeaseSession
@@ -172,3 +174,14 @@ def test_a_program_that_only_has_the_url_of_the_forwarder_needs_no_retries(shop:
             stopped.set()
         print(f"\nthe URL alone in pool {either_login}: longest pause {shop.longest_pause(since):.1f} s", end="")
     assert [it.exception() for it in crawlers] == [None] * len(crawlers)
+
+
+def test_the_forwarder_closes_the_tunnels_of_a_vanished_lease_in_the_end(shop: Site) -> None:
+    backup = back_up()
+    port = reserve_port()
+    request = f"CONNECT {urlsplit(shop.http).netloc} HTTP/1.1\r\nProxy-Authorization: Basic LTp4\r\n\r\n"
+    with connect("listed", port=port), socket.create_connection(("127.0.0.1", port), TIMEOUT) as tunnel:
+        tunnel.sendall(request.encode())
+        assert tunnel.recv(4096).startswith(b"HTTP/1.1 200")
+        restore(backup, MAINTENANCE_SECONDS)
+        assert tunnel.recv(1) == b""

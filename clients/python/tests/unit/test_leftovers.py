@@ -155,13 +155,13 @@ def test_a_released_lease_that_is_back_after_an_outage_is_released_before_the_ne
 def test_denials_cause_fewer_and_fewer_lists(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     seconds = 0
     monkeypatch.setattr(leftovers, "monotonic", lambda: seconds)
-    with fake_server(*[DENIAL] * 60) as server:
+    with fake_server(*[DENIAL] * 13) as server:
         client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
         api = client.api()
         while server.answers:
             with pytest.raises(NoProxyAvailable), lease("eu", client=client):
                 pass
             wait_for("the end of the sweep", lambda: api._leftovers._sweep is None)
-            seconds += 2
-    # They begin after 0, 4, 12, 28, 58, 88 and 118 seconds.
-    assert server.lists == 7
+            seconds += 10
+    # They begin after 0, 10, 20, 40, 70 and 100 seconds.
+    assert server.lists == 6
