@@ -8,6 +8,7 @@
 //!
 //! An instance keeps its credentials when their Secret changes. They are then in a copy that the operator has made.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 const RETRY_DELAY_PER_PROXY: Duration = Duration::from_millis(10);
 /// The most Secrets that are read in the background at a time. More would delay the reads for which requests wait.
 const BACKGROUND_READS: usize = 4;
+/// The most Secrets that are read before the controller looks for newer proxies.
+const READS_PER_ROUND: usize = 100;
 
 /// Proxies whose credentials must be read.
 #[derive(Debug, Default)]
@@ -83,14 +86,20 @@ impl CredentialReads {
         self.added.notify_one();
     }
 
-    /// Takes the proxies whose reads are due. These count as running until [`Self::finish_reads`].
+    /// Takes some of the proxies whose reads are due, the latest first, so that a new proxy does not wait for the whole
+    /// fleet after a start. These count as running until [`Self::finish_reads`].
     fn start_due(&self, now: Duration) -> Vec<ProxyInfo> {
         let mut state = self.state.lock();
-        let due: Vec<_> = state
-            .pending
-            .extract_if(|_, read| read.due <= now)
-            .map(|(_, read)| read.proxy)
+        let reads = state.pending.iter().filter(|(_, read)| read.due <= now);
+        let mut uids: Vec<_> = reads
+            .map(|(uid, read)| (Reverse(read.due), Arc::clone(uid)))
             .collect();
+        if uids.len() > READS_PER_ROUND {
+            uids.select_nth_unstable(READS_PER_ROUND);
+            uids.truncate(READS_PER_ROUND);
+        }
+        let reads = uids.iter().filter_map(|(_, uid)| state.pending.remove(uid));
+        let due: Vec<_> = reads.map(|read| read.proxy).collect();
         state.is_reading = !due.is_empty();
         due
     }

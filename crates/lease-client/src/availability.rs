@@ -46,9 +46,13 @@ impl Availability {
         self.returned.subscribe()
     }
 
-    /// Records the failure of any request.
+    /// Records the failure of any request. lease-apiserver's own answer may concern only that
+    /// request, as when a Secret is slow to read, so it counts only for a renewal.
     pub(crate) fn note_failure(&self, error: &Error, now: Duration) {
-        if !error.is_store_failure() {
+        let is_own_503 = error
+            .status()
+            .is_some_and(|it| it.reason == "ServiceUnavailable");
+        if !is_own_503 && !error.is_store_failure() {
             self.note_failed_renewal(error, now);
         }
     }

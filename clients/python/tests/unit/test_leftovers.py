@@ -25,6 +25,12 @@ POD = Pod("system:serviceaccount:crawlers:crawler", "uid-1")
 DENIAL = (409, {"kind": "Status", "reason": "NoProxyAvailable", "message": "no proxy is free"})
 
 
+@pytest.fixture(autouse=True)
+def wait_for_each_sweep(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, a create could otherwise overtake the sweep."""
+    monkeypatch.setattr(leftovers, "PATIENCE", 600.0)
+
+
 def token_of(claims: object) -> str:
     return f"header.{base64.urlsafe_b64encode(json.dumps(claims).encode()).decode().rstrip('=')}.signature"
 

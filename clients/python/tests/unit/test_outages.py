@@ -15,9 +15,10 @@ from test_batches import PAGE_BYTES, Server, count_page, hold, offer, until
 
 from crawl_leases import ApiError
 from crawl_leases._kube.api import Api, refusal, was_not_served
-from crawl_leases._kube.availability import is_unavailable
+from crawl_leases._kube.availability import Availability, is_unavailable
 from crawl_leases._kube.http import Response
 from crawl_leases._lease.holding import Holding
+from crawl_leases._lease.sender import ONLY_COUNTS
 from crawl_leases._lease.states import Bound
 from crawl_leases._lease.term import Term
 
@@ -47,6 +48,15 @@ def test_term(case: dict[str, Any]) -> None:
     for second, name in case["failures"]:
         term.note_failure(error_of(name), second)
     assert term.end == case["end"]
+
+
+@pytest.mark.parametrize(("name", "counts_for_any_request"), [("marked", True), ("no leader", False)])
+def test_the_servers_own_503_shows_an_outage_only_to_a_renewal(name: str, counts_for_any_request: bool) -> None:
+    availability = Availability()
+    availability.note_failure(error_of(name), is_renewal=False)
+    assert (availability.error is not None) == counts_for_any_request
+    availability.note_failure(error_of(name), is_renewal=True)
+    assert availability.error is not None
 
 
 class FailingServer(Server):
@@ -109,6 +119,21 @@ def test_a_lease_is_given_up_when_its_time_for_outages_is_over() -> None:
     server = FailingServer()
     hold(server, steps)
     assert "delete" in server.effects
+
+
+def test_counts_outlast_a_report_that_an_outage_has_outlasted() -> None:
+    async def steps(holding: Holding) -> None:
+        holding._delivery._report_patience = 0
+        server.failure = "marked"
+        count_page(holding)
+        report = holding.start_report(holding.exit, {"result": "Error"})
+        await until(report.done)
+        await until(lambda: any(it.spec == ONLY_COUNTS for it in holding.state.sender.waiting))
+        server.failure = None
+        await until(lambda: server.usage["ok"] == 1)
+
+    server = FailingServer()
+    hold(server, steps)
 
 
 def test_a_refused_login_ends_the_lease_in_an_outage() -> None:

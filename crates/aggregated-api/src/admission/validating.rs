@@ -333,7 +333,9 @@ impl Validation {
             let why = format!(
                 "writes are refused until the cluster's admission policies are known: {unlisted}"
             );
-            return Err(ApiError::service_unavailable(why).retry_after(1));
+            // With the name, clients can tell this refusal from an outage of the whole server.
+            let error = ApiError::service_unavailable(why).retry_after(1);
+            return Err(error.regarding(&request.group_resource(), request.name));
         }
         let namespace = admission.namespaces.get(request.target.namespace).await?;
         let namespace = namespace.as_deref();

@@ -35,7 +35,11 @@ impl Keeper {
         let mut drain_announced = false;
         loop {
             let began = clock.elapsed();
-            let asked_pause = std::mem::take(&mut retry_after);
+            let mut asked_pause = std::mem::take(&mut retry_after);
+            if self.client.availability.is_unavailable() {
+                // Only an answer before the end can extend the lease.
+                asked_pause = asked_pause.min(time_left() / 2);
+            }
             // A regular renewal may leave a little early, so that it can join a batch.
             let (delay, early) = match failures {
                 0 => {

@@ -56,7 +56,11 @@ class Availability:
         self._has_warned = False
 
     def note_failure(self, error: object, *, is_renewal: bool) -> None:
-        if isinstance(error, ApiError) and is_unavailable(error) and (is_renewal or not is_store_failure(error)):
+        if not isinstance(error, ApiError) or not is_unavailable(error):
+            return
+        # lease-apiserver's own 503 to another request may concern only that one, as when a Secret is slow to read.
+        is_from_server = error.reason == "ServiceUnavailable" or is_store_failure(error)
+        if is_renewal or not is_from_server:
             self.error = error
 
     def note_success(self, *, has_written: bool) -> None:

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary, ref
 
 from .. import _background
 from .._kube.api import Api, as_lease_error, is_denial
+from .._kube.availability import is_unavailable
 from ..errors import ApiUnreachable, LeaseError
 from .create import Create
 from .exit import Exit
@@ -26,6 +27,8 @@ log = logging.getLogger("crawl_leases")
 
 #: The seconds after the end of a lease in which the server still accepts its reports.
 REPORT_SECONDS = 600
+#: The seconds for which crawls outlast an outage. Their counts are repeated for that much longer than reports.
+OUTAGE_SECONDS = 3600
 
 
 class Delivery:
@@ -93,11 +96,12 @@ class Delivery:
             del self._unconfirmed[message]
             if isinstance(error := message.result(), LeaseError):
                 log.log(level, "the server did not get %s: %s", what, error)
-                # A role may forbid reports. The counts then go alone, because a renewal can carry those.
-                if is_denial(error) and spec != ONLY_COUNTS:
+                # A role may forbid reports, and an outage may outlast them. The counts then go alone.
+                if (is_denial(error) or is_unavailable(error)) and spec != ONLY_COUNTS:
                     self.send_late_counts(sender, is_last=message.is_end)
 
-        message = sender.send(Message(spec, gap, patience=self._report_patience, is_last=is_last))
+        patience = self._report_patience + (OUTAGE_SECONDS if spec == ONLY_COUNTS else 0)
+        message = sender.send(Message(spec, gap, patience=patience, is_last=is_last))
         self._unconfirmed[message] = sender
         message.add_done_callback(end)
         self._keep_holding_alive(message)

@@ -395,6 +395,11 @@ class Holding:
         if bound := self._bound_to(used):
             bound.sender.renew_soon()
 
+    @property
+    def is_in_outage(self) -> bool:
+        """Whether the cluster says that the lease API is unavailable. A single 429 or timeout does not say that."""
+        return self._lease.api.availability.error is not None
+
     def api_returned(self) -> None:
         """Renews soon, because the server may have lost or changed the lease during the outage."""
         if isinstance(self.state, Bound):

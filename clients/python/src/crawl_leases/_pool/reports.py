@@ -48,7 +48,7 @@ class Reports:
     def send(self, ticket: Ticket, report: Mapping[str, Any]) -> None:
         """Sends a report, and keeps the exit. During an outage it sends none, because they would pile up."""
         holding = use_of(ticket).member.holding
-        if holding.is_cut_off:
+        if holding.is_in_outage:
             return
         _background.call(lambda: self._track(holding.start_report(ticket.exit, report)))
 
