@@ -166,17 +166,15 @@ impl Startup {
             replication,
         } = self.prepare_store_access(&opened).await?;
         let admission = self.start_admission(&clients.main)?;
-        let role = match candidate {
-            Some(candidate) => Role::Candidate(candidate),
-            None => {
-                let namespaces = &self.args.namespaces;
-                Role::OnlyReplica(Watches::start(
-                    &self.tasks,
-                    &self.health,
-                    &clients.main,
-                    namespaces,
-                ))
-            },
+        let role = if let Some(candidate) = candidate {
+            Role::Candidate(candidate)
+        } else {
+            Role::OnlyReplica(Watches::start(
+                &self.tasks,
+                &self.health,
+                &clients.main,
+                &self.args.namespaces,
+            ))
         };
         let server = Server::start(ServerConfig {
             authentication_client: clients.authentication,

@@ -82,7 +82,7 @@ pub(crate) struct CreateLease {
 
 impl CreateLease {
     pub(crate) async fn run(self) -> ExitCode {
-        self.create().await.unwrap_or_else(|error| {
+        Box::pin(self.create()).await.unwrap_or_else(|error| {
             print_to_stderr(&error.to_string());
             ExitCode::FAILURE
         })

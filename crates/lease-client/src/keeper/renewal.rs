@@ -41,16 +41,13 @@ impl Keeper {
                 asked_pause = asked_pause.min(time_left() / 2);
             }
             // A regular renewal may leave a little early, so that it can join a batch.
-            let (delay, early) = match failures {
-                0 => {
-                    let delay = renewal_delay(time_left());
-                    (delay, delay / 5)
-                },
-                _ => {
-                    // The answer has to come before the end, if it is to extend the lease.
-                    let delay = RETRY.delay(failures).min(time_left() / 2);
-                    (delay.max(MIN_PAUSE), Duration::ZERO)
-                },
+            let (delay, early) = if failures == 0 {
+                let delay = renewal_delay(time_left());
+                (delay, delay / 5)
+            } else {
+                // The answer has to come before the end, if it is to extend the lease.
+                let delay = RETRY.delay(failures).min(time_left() / 2);
+                (delay.max(MIN_PAUSE), Duration::ZERO)
             };
             let due = began + delay.max(asked_pause);
             let renewal = self.renew(due.saturating_sub(early), due, failures > 0);
