@@ -33,7 +33,7 @@ export function countSuccess(
 /** Tells the log why a page has not ended yet, unless its first request is simply slow. */
 export function tellOfLongWait({ target, deadline, lastFailure, obstacle, sendsSince }: Asking): void {
   if (sendsSince && !lastFailure) return;
-  let reason = obstacle && `no proxy is free ("${obstacle}")`;
+  let reason = obstacle && `it gets no proxy ("${obstacle}")`;
   if (lastFailure) reason = `its last attempt has failed ("${lastFailure}")`;
   let advice = deadline.signal ? "Its deadline bounds the wait." : "To bound such waits, set deadline.";
   if (lastFailure === "status 403") {

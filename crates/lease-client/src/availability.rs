@@ -24,6 +24,8 @@ struct State {
     unavailable_at: Duration,
     /// Whether the program has been told of the present outage.
     is_announced: bool,
+    /// Whether the program still has to be told that such an outage has ended.
+    is_end_untold: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,13 +85,18 @@ impl Availability {
     fn end_outage_if(&self, has_ended: impl FnOnce(Outage) -> bool) {
         let mut state = self.state.lock();
         if state.outage.take_if(|it| has_ended(*it)).is_some() {
-            state.is_announced = false;
+            state.is_end_untold |= std::mem::take(&mut state.is_announced);
             self.returned.send_replace(());
         }
     }
 
     pub(crate) fn is_announced(&self) -> bool {
         self.state.lock().is_announced
+    }
+
+    /// Returns `true` once after each outage that was announced.
+    pub(crate) fn claim_announcement_of_end(&self) -> bool {
+        std::mem::take(&mut self.state.lock().is_end_untold)
     }
 
     /// Returns `true` once in each outage.

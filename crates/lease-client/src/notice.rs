@@ -17,6 +17,8 @@ pub enum Notice {
     NotRenewed { lease: String, problem: String },
     /// The lease API is unavailable, and leases outlast that. It comes once in each outage.
     Outage { problem: String },
+    /// The outage of which the program was told has ended.
+    OutageEnded,
     /// The lease cannot be renewed beyond the deadline.
     Draining { lease: String, deadline: Timestamp },
     /// The lease was given another proxy.
@@ -61,6 +63,7 @@ impl fmt::Display for Notice {
                 f,
                 "the lease API is not available, so requests go on with the leases that they have: {problem}"
             ),
+            Self::OutageEnded => f.write_str("the lease API is available again"),
             Self::Draining { lease, deadline } => write!(
                 f,
                 "the proxy of lease {lease} is being drained: the lease ends at {deadline}"

@@ -126,8 +126,12 @@ async fn read_lease_store(session: &Session) -> Finding {
         Err(kube::Error::Api(status)) if status.code == 403 => {
             not_allowed("store", "list proxyendpoints")
         },
-        Err(error) => Finding::new(Level::Fail, "store", chain(&error).to_string())
-            .remedy("look at the logs of lease-apiserver, and at its /readyz?verbose"),
+        Err(error) => {
+            let cause = chain(&error);
+            let message = format!("lease-apiserver is down or cannot read its store: {cause}");
+            Finding::new(Level::Fail, "store", message)
+                .remedy("look at the logs of lease-apiserver, and at its /readyz?verbose")
+        },
     }
 }
 

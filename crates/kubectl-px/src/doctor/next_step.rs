@@ -172,6 +172,16 @@ impl NextStep {
         }
     }
 
+    /// A user who cannot check the operator must not be told that the proxy works now.
+    pub(super) fn unless_operator_is_down(self) -> Self {
+        if !self.has_nothing_to_do() {
+            return self;
+        }
+        let advice = "nothing, if the operator runs: the proxy has passed its last probe. If it fails now, run the doctor \
+                      with the role view in the operator's namespace";
+        next(advice, None)
+    }
+
     fn has_nothing_to_do(&self) -> bool {
         self.action.advice == PROXY_WORKS
     }

@@ -137,6 +137,9 @@ impl ProxyState {
             mark_last_known(&mut self.findings);
         }
         self.next = NextStep::for_dead_server(&servers).unwrap_or(self.next);
+        if is_status_outdated(&servers).is_none() {
+            self.next = self.next.unless_operator_is_down();
+        }
         self.findings.splice(..0, servers);
         self
     }

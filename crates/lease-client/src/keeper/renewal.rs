@@ -68,6 +68,9 @@ impl Keeper {
             match renewed {
                 Ok(status) => {
                     self.client.availability.note_write();
+                    if self.client.availability.claim_announcement_of_end() {
+                        self.client.tell(Notice::OutageEnded);
+                    }
                     failures = 0;
                     // The time counts from the sending, so that the lease never ends earlier than we think.
                     let end = sent.saturating_add(seconds(status.remaining_seconds));

@@ -89,7 +89,7 @@ async fn leases_outlast_an_outage_which_is_told_once_and_whose_traffic_counts() 
         assert_eq!(counted(&server), [7], "{failure}");
         let notices = notices.lock();
         assert!(
-            matches!(notices[..], [Notice::Outage { .. }]),
+            matches!(notices[..], [Notice::Outage { .. }, Notice::OutageEnded]),
             "{notices:?}"
         );
     }

@@ -27,7 +27,7 @@ def reason_for_wait(
     if crawl.pool.is_in_moving_line(wanted):
         return "many other hosts of this crawl are waiting for a lease too"
     obstacle = crawl.pool.obstacle(wanted)
-    return f'no proxy is free ("{obstacle}")' if obstacle else None
+    return f'it gets no proxy ("{obstacle}")' if obstacle else None
 
 
 async def leave_slow_exit(crawl: Crawl, hostname: str, ticket: Ticket, deadline: Deadline) -> None:

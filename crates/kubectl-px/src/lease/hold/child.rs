@@ -92,7 +92,10 @@ impl Child {
                     is_lost = true;
                     print_warning(&loss.to_string());
                     match on_loss {
-                        OnLoss::Terminate => self.send(Signal::SIGTERM),
+                        OnLoss::Terminate => {
+                            print_warning("terminating the command. With --forward, it gets another proxy instead");
+                            self.send(Signal::SIGTERM);
+                        },
                         OnLoss::Warn => print_warning(super::STALE_URL_ADVICE),
                     }
                 },
