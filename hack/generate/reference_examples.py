@@ -68,7 +68,7 @@ EXAMPLES = {
     "PoolUsage": (get("poolusages"), "fleet/costs.md"),
     "LeasablePool": (get("leasablepools"), "fleet/two-teams.md"),
     "LeaseDemand": (get("leasedemands"), "scale/demand.md"),
-    "LeaseReview": (code("sh", REVIEW), "operate/watch.md"),
+    "LeaseReview": (code("sh", REVIEW), "crawlers/speed.md"),
     "LeaseAdmission": (get("leaseadmissions"), "leases/admission.md"),
     "LeaseRenewal": (post("renew", '{"spec": {"ok": 40, "errors": 1, "bytes": 812345}}'), "leases/leasing.md"),
     "LeaseReport": (post("report", '{"spec": {"result": "OK", "httpStatus": 200}}'), "reference/protocol.md"),

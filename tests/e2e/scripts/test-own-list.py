@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Follows docs/start/your-list.md and docs/sites/crawl-openly.md, with a project from `scrapy startproject`.
+"""Follows docs/start/your-list.md and the guides that it leads to, with a project from `scrapy startproject`.
 
 The guides run `make demo LIST=…`, which starts the system with the user's own list of proxies. The plain demo is `make
 demo` without a list. The functions in `STEPS` run in order, and each builds on what the earlier ones have left.
@@ -51,12 +51,13 @@ class Shop(scrapy.Spider):
 
 
 class Blocks:
-    """The code blocks of the guides. The test must take each of them."""
+    """The code blocks of the guides, except those that show output. The test must take each of them."""
 
     def __init__(self) -> None:
-        guides = ["docs/start/your-list.md", "docs/sites/crawl-openly.md"]
+        guides = ["docs/start/your-list.md", "docs/crawlers/speed.md", "docs/sites/crawl-openly.md"]
         text = "".join((REPOSITORY / guide).read_text() for guide in guides)
-        self.unused: list[str] = re.findall(r"^```\w*\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+        blocks = re.findall(r"^```(\w*)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+        self.unused: list[str] = [block for language, block in blocks if language != "text"]
 
     def take(self, beginning: str) -> str:
         """Returns the one unused block that begins like this, and counts it as used."""
@@ -190,7 +191,7 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
     Site.spacing = 0.5
     wait_for("a learned rate", crawl_and_look_for_rate)
     Site.spacing = 0
-    run(ENV + blocks.take("kubectl get proxysites"))
+    assert "VERDICT" in run(ENV + blocks.take("kubectl px why").replace("--pool eu", "--pool vendor"))
     proxy_name = get("proxies")["items"][0]["metadata"]["name"]
     run(f"{ENV}kubectl px cool {proxy_name} --site example.net --for 24h")
     # The day may end during the test.
