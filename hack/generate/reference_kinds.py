@@ -101,8 +101,15 @@ def field_rows(schema: Schema, path: str = "") -> Iterator[list[str]]:
             yield from field_rows(field, inner)
 
 
-def kind_page(kind: str, about: str, schema: Schema) -> str:
+def first_with_same_status(kind: str, schemas: dict[str, Schema]) -> str:
+    """Returns the first kind whose status has the same schema as that of `kind`, which is usually `kind` itself."""
+    status = schemas[kind]["properties"].get("status")
+    return next(other for other, schema in schemas.items() if schema["properties"].get("status") == status)
+
+
+def kind_page(kind: str, about: str, schemas: dict[str, Schema]) -> str:
     """Returns the page of one kind. `about` is a sentence that says where the API has it."""
+    schema = schemas[kind]
     if kind not in EXAMPLES:
         sys.exit(f"{kind} has no example: add one to hack/generate/reference_examples.py")
     example, guide = EXAMPLES[kind]
@@ -115,7 +122,12 @@ def kind_page(kind: str, about: str, schema: Schema) -> str:
     ]
     # Each field at the top, such as `spec`, gets a section. A row begins with the path of its field, in backticks.
     for section, rows in groupby(field_rows(schema), key=lambda row: row[0].strip("`").partition(".")[0]):
-        parts += [f"## {section}", table(["field", "type", "default", "meaning"], list(rows))]
+        owner = first_with_same_status(kind, schemas) if section == "status" else kind
+        if owner == kind:
+            text = table(["field", "type", "default", "meaning"], list(rows))
+        else:
+            text = f"It has the same fields as [that of a {owner}]({owner.lower()}.md#status)."
+        parts += [f"## {section}", text]
     rules = list(validation_rules(schema))
     if rules:
         parts += ["## Validation", "An object is refused if it breaks one of these rules:", "\n".join(rules)]
@@ -142,8 +154,9 @@ def kind_pages(programs: Path) -> Iterator[tuple[str, str]]:
         "Each kind has a page with an example and all its fields. A field is required only if its parent is set.\n"
         "[Conditions and events](conditions.md) explains the reasons in `conditions`.",
     ]
+    schemas_by_kind = {kind: schema for kind, (_, schema) in kinds.items()}
     for kind, (about, schema) in kinds.items():
         path = f"kinds/{kind.lower()}.md"
         index += [f"## {kind}", f"{prose(schema['description'])} See [its example and fields]({path})."]
-        yield path, kind_page(kind, about, schema)
+        yield path, kind_page(kind, about, schemas_by_kind)
     yield "fields.md", "\n\n".join(index) + "\n"
