@@ -1806,8 +1806,8 @@ spec:
                 type: object
               boot:
                 description: >-
-                  Whether the latest instance has ever passed a probe. Instances that 0.7.0 or an
-                  earlier release has created have none, and count as having passed one.
+                  Whether the latest instance has ever passed a probe. An instance without this
+                  field counts as having passed one.
                 properties:
                   since:
                     description: When the operator created the instance, or found it.
@@ -2159,7 +2159,7 @@ spec:
                 - started
                 type: object
               machineType:
-                description: "The machine type of the instance: that of the spec, or else the provider's default when the instance was created. Instances that 0.6.0 or an earlier release has created have none."
+                description: "The machine type of the instance: that of the spec, or else the provider's default when the instance was created. It is missing if it was not recorded then."
                 type: string
               observedGeneration:
                 description: >-
@@ -3589,9 +3589,7 @@ spec:
                       format: int32
                       type: integer
                     since:
-                      description: >-
-                        When the operator first saw the request. It is missing if the request was
-                        finished before version 0.7.0.
+                      description: When the operator first saw the request. A finished request may lack it.
                       format: date-time
                       type: string
                     token:

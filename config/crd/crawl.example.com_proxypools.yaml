@@ -1320,9 +1320,7 @@ spec:
                       format: int32
                       type: integer
                     since:
-                      description: >-
-                        When the operator first saw the request. It is missing if the request was
-                        finished before version 0.7.0.
+                      description: When the operator first saw the request. A finished request may lack it.
                       format: date-time
                       type: string
                     token:

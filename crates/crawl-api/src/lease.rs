@@ -455,11 +455,11 @@ pub struct LeaseRenewal {
     /// The requests through the proxy since the last renewal, for clients that send no running totals in reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec: Option<RequestCounts>,
-    /// Use `spec.refusals`. Clients of 0.8.0 send the number here, and the next release will ignore it.
+    /// Deprecated. Use `spec.refusals`, because the next release will ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 1_000_000_000))]
     pub refusals: Option<u32>,
-    /// Use `spec.tunnels`. Clients of 0.8.0 send the number here, and the next release will ignore it.
+    /// Deprecated. Use `spec.tunnels`, because the next release will ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 1_000_000_000))]
     pub tunnels: Option<u32>,

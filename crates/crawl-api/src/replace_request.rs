@@ -59,7 +59,7 @@ pub struct ReplaceRequest {
 pub struct RequestProgress {
     /// The token of the request.
     pub token: String,
-    /// When the operator first saw the request. It is missing if the request was finished before version 0.7.0.
+    /// When the operator first saw the request. A finished request may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
     /// How many members the request has selected.

@@ -218,7 +218,7 @@ pub struct ProxyStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     /// The machine type of the instance: that of the spec, or else the provider's default when the instance was
-    /// created. Instances that 0.6.0 or an earlier release has created have none.
+    /// created. It is missing if it was not recorded then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine_type: Option<String>,
     /// The country of the exit, as an ISO 3166 code, if known.
@@ -244,8 +244,7 @@ pub struct ProxyStatus {
     /// How the instance is billed. Present only if its cloud charges for whole hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub billing: Option<Billing>,
-    /// Whether the latest instance has ever passed a probe. Instances that 0.7.0 or an earlier release has created have
-    /// none, and count as having passed one.
+    /// Whether the latest instance has ever passed a probe. An instance without this field counts as having passed one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<Boot>,
     /// The provider's operation that creates the instance. If the instance does not appear, the operator reads
