@@ -1,5 +1,5 @@
 //! Histories that are written by hand, in which machines are sold and then do not work. They check the figures of
-//! `docs/fleet/health.md`, and the promises about money. All times are virtual.
+//! `docs/contributing/pool-promises.md`, and the promises about money. All times are virtual.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Runs a pool through random *histories*, which are sequences of edits and failures, in virtual
-//! time. It checks the *promises* of `docs/fleet/pools.md`, such as that a pool never deletes a
-//! paused machine. A broken promise is a *breach*, and the test then prints the *story*, a log of
-//! what has happened.
+//! time. It checks the *promises* of `docs/contributing/pool-promises.md`, such as that a pool never
+//! deletes a paused machine. A broken promise is a *breach*, and the test then prints the *story*,
+//! a log of what has happened.
 //!
 //! The controllers of pools and proxies, the health engine and the orphan collector are the real ones, and so is
 //! the mock cloud. Kubernetes, the leases and the results of probes are imitated. `make test-fleet SEEDS=0-999` runs a range of

@@ -102,6 +102,7 @@ const TESTED_PAGES: &[&str] = &[
     "docs/crawlers/scrapy.md",
     "docs/crawlers/sidecar.md",
     "docs/crawlers/single-proxy.md",
+    "docs/crawlers/speed.md",
     "docs/fleet/credentials.md",
     "docs/fleet/pools.md",
     "docs/fleet/replace.md",

@@ -1,4 +1,4 @@
-//! Tests those promises of docs/fleet/pools.md that depend on how Kubernetes really behaves, which `src/simulation` only imitates.
+//! Tests those promises of docs/contributing/pool-promises.md that depend on how Kubernetes really behaves, which `src/simulation` only imitates.
 
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{BootState, Proxy};

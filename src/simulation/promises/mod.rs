@@ -53,7 +53,7 @@ const LONGEST_LAG: Duration = Duration::from_secs(21);
 /// The time that the operator gets to restore a finalizer.
 const TIME_TO_RESTORE_FINALIZER: Duration = Duration::from_secs(20);
 
-/// What `docs/fleet/pools.md` promises about every pool. A [`Breach`] names the one that failed.
+/// What `docs/contributing/pool-promises.md` promises about every pool. A [`Breach`] names the one that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Promise {
     PausedMembersStay,

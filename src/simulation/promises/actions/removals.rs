@@ -106,7 +106,7 @@ fn known_due_time(world: &World, member: &Proxy) -> Option<Duration> {
 }
 
 /// If the first member with a later template has been deleted, the pool takes the creation of the
-/// oldest remaining one for the time of the edit, as `docs/fleet/pools.md` says.
+/// oldest remaining one for the time of the edit, as `docs/contributing/pool-promises.md` says.
 fn estimate_after_lost_successor(world: &World, member: &Proxy) -> Option<Duration> {
     let records = world.judge.records.values();
     let successors = records.filter(|it| it.port > Some(member.spec.port));
