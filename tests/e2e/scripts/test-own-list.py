@@ -92,9 +92,9 @@ def addresses(network: str) -> list[str]:
     return [f"{network}.{number}" for number in range(256)]
 
 
-def warnings() -> list[str]:
+def warnings(*, doctor_fails: bool = False) -> list[str]:
     """Returns the warnings and failures of the doctor, followed by the cards of the dashboard."""
-    findings = json.loads(run(f"{ENV}kubectl px doctor -o json"))["findings"]
+    findings = json.loads(run(f"{ENV}kubectl px doctor -o json", fails=doctor_fails))["findings"]
     with subprocess.Popen(["bash", "-c", f"{ENV}exec kubectl-px dashboard"], stdout=subprocess.PIPE) as dashboard:
         try:
             assert dashboard.stdout
@@ -149,7 +149,8 @@ def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
 def only_a_stopped_operator_causes_a_warning(_: Blocks) -> None:
     assert warnings() == []
     run("kill $(cat ~/proxy-operator/.demo-list/pids/proxy-operator)")
-    wait_for("the warning", lambda: any("no replica is the leader" in warning for warning in warnings()))
+    wait_for("the doctor's failure", lambda: "FAIL" in run(f"{ENV}kubectl px doctor || true"))
+    assert any("no replica is the leader" in warning for warning in warnings(doctor_fails=True))
     run(f"{DEMO} LIST=~/proxies.txt")
     assert warnings() == []
 
