@@ -137,6 +137,10 @@ reference: ## Generate the reference of fields and flags in docs/reference
 	@$(STEP) "Build our programs" cargo build $(CARGO_FLAGS) --quiet --bins
 	@$(STEP) "Write the reference" ./hack/generate/reference.py $(or $(CARGO_TARGET_DIR),target)/debug
 
+.PHONY: notices
+notices: ## Generate the notices of the crates in our programs, after a change of Cargo.lock
+	@$(STEP) "Write the notices" ./hack/generate/notices.py
+
 .PHONY: docs
 docs: ## Build the manual's web site into target/docs/site, and check its links (SOURCE_URL=https://github.com/OWNER/NAME/blob/main)
 	@./hack/docs/build.py

@@ -23,6 +23,7 @@ optional() {
 "$step" "Clippy" cargo clippy --locked --all-targets -- -D warnings
 "$step" "Docs" env RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --document-private-items --quiet
 "$step" "Dependencies and their features" ./hack/lint/check-dependencies.sh
+"$step" "Notices of the crates" ./hack/generate/notices.py --check
 optional typos "Spelling" typos
 optional shellcheck "Shell scripts" shellcheck .ci/run hack/*.sh hack/*/*.sh tests/e2e/*.sh tests/e2e/*/*.sh tests/e2e/*/*/*.sh
 optional yamllint "YAML" yamllint --strict config
