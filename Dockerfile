@@ -3,7 +3,7 @@
 # because `gcloud builds submit --tag` would refuse it.
 FROM rust:1.95-bookworm AS build
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates cmake tzdata \
+    && apt-get install -y --no-install-recommends ca-certificates cmake \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .

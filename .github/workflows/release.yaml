@@ -8,8 +8,20 @@ on:
 permissions:
   contents: read
 
+env:
+  TAG: ${{ github.ref_name }}
+
 jobs:
+  # This finds a wrong tag or an unfinished changelog before the long builds.
+  check:
+    runs-on: ubuntu-24.04
+    steps:
+    - uses: actions/checkout@v7
+    - run: rustup toolchain install
+    - run: hack/release/check-source.sh
+
   archives:
+    needs: check
     strategy:
       matrix:
         include:
@@ -43,15 +55,27 @@ jobs:
         path: target/dist/*.tar.gz
         if-no-files-found: error
 
+  arm64-image:
+    needs: check
+    runs-on: ubuntu-24.04-arm
+    steps:
+    - uses: actions/checkout@v7
+    - run: rustup toolchain install
+    - run: hack/setup/debian-packages.sh ca-certificates cmake
+    - run: make image
+    - uses: actions/upload-artifact@v7
+      with:
+        name: arm64-image
+        path: target/image/proxy-operator.tar
+        if-no-files-found: error
+
   release:
-    needs: archives
-    # The image has its own glibc, and the archives from above replace those that are built here.
+    needs: [archives, arm64-image]
+    # This job builds the image for amd64, which has its own glibc. The archives from above replace those that are built here.
     runs-on: ubuntu-24.04
     permissions:
       contents: write
       packages: write
-    env:
-      TAG: ${{ github.ref_name }}
     steps:
     - uses: actions/checkout@v7
     - uses: actions/setup-python@v7
@@ -65,14 +89,16 @@ jobs:
         path: ${{ runner.temp }}/archives
         merge-multiple: true
     - run: rustup toolchain install
-    - run: hack/setup/debian-packages.sh ca-certificates skopeo tzdata
+    - run: hack/setup/debian-packages.sh ca-certificates skopeo
     - name: Log in
       env:
         TOKEN: ${{ github.token }}
       run: |
         skopeo login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$TOKEN"
         helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$TOKEN"
-    - run: make release REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" MORE_ARCHIVES="$RUNNER_TEMP/archives"
-    - run: gh release create "$TAG" --verify-tag --notes-file CHANGELOG.md target/dist/*
+    - run: >-
+        make release REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" MORE_ARCHIVES="$RUNNER_TEMP/archives"
+        REPOSITORY_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+    - run: gh release create "$TAG" --verify-tag --notes-file target/release-notes.md target/dist/*
       env:
         GH_TOKEN: ${{ github.token }}

@@ -7,15 +7,16 @@ cd "$(dirname "$0")/../.."
 
 platform=$(uname -s | tr '[:upper:]' '[:lower:]')_$arch
 built_from=$(git log -1 --format=%ct)
-license=$PWD/LICENSE
 output=target/dist
 servers=$output/proxy-operator_${version}_$platform
 plugins=$output/kubectl-px_${version}_$platform
 
 rm -rf "$output"
 install_programs "$plugins" kubectl-px kubectl-create-lease kubectl_complete-px
+install_licences "$plugins"
 if [[ $platform = linux_* ]]; then
     install_programs "$servers" proxy-operator lease-apiserver
+    install_licences "$servers"
 fi
 mkdir "$plugins/completion"
 for shell in bash fish zsh; do
@@ -24,7 +25,6 @@ done
 
 cd "$output"
 for folder in *; do
-    cp "$license" "$folder"
     # The same content gives the same archive.
     tar --create --sort=name --owner=0 --group=0 --numeric-owner --mode=go=rX --mtime="@$built_from" "$folder" |
         gzip --no-name >"$folder.tar.gz"

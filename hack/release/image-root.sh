@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 . hack/release/shipped.sh
 umask 022
 
-packages=(ca-certificates "libc6:$arch" "libgcc-s1:$arch" tzdata)
+packages=(ca-certificates "libc6:$arch" "libgcc-s1:$arch")
 dpkg-query --status "${packages[@]}" >/dev/null ||
     fail "the image gets ${packages[*]} from this machine: install them on Debian or Ubuntu, or use docker build"
 # Older versions load further libraries to look up a host name.
@@ -19,7 +19,7 @@ mkdir "$root"
 CARGO_BUILD_JOBS=$(hack/lib/compiler-jobs.sh)
 export CARGO_BUILD_JOBS
 install_programs "$root/usr/local/bin" "${image_programs[@]}"
-install -D --mode=644 LICENSE "$root/usr/share/doc/proxy-operator/LICENSE"
+install_licences "$root/usr/share/doc/proxy-operator"
 
 cd "$root"
 copy_libraries .
@@ -28,11 +28,10 @@ mkdir --mode=1777 tmp
 # Bundle only the public CAs, because the bundle in /etc/ssl also has those that were added to this machine. `awk 1` is
 # a `cat` that ends each file with a newline.
 awk 1 /usr/share/ca-certificates/mozilla/*.crt >etc/ssl/certs/ca-certificates.crt
-# The schedules of AutoScalers have time zones.
-cp --recursive /usr/share/zoneinfo usr/share/
 echo 'nonroot:x:65532:65532::/home/nonroot:/sbin/nologin' >etc/passwd
 echo 'nonroot:x:65532:' >etc/group
 echo 'hosts: files dns' >etc/nsswitch.conf
+# Do not add /usr/share/zoneinfo. The programs would prefer it to their own time zones, and it may lack names such as US/Eastern.
 
 # The licences of the packages, and their versions where vulnerability scanners look for them.
 cp --dereference /etc/os-release etc/

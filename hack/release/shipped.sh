@@ -25,6 +25,12 @@ install_programs() {
     done
 }
 
+# install_licences FOLDER: adds our licence, and the notices of the crates and of Rust's standard library, which our programs contain.
+install_licences() {
+    install -D --mode=644 --target-directory="$1" LICENSE hack/release/NOTICES-crates.txt
+    install --mode=644 "$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html" "$1/NOTICES-rust.html"
+}
+
 # check_image VARIABLE NAME: fails unless NAME is a valid OCI image name with a tag. The message blames VARIABLE.
 check_image() {
     local host='[a-zA-Z0-9][a-zA-Z0-9.-]*(:[0-9]+)?/' part='[a-z0-9]+((\.|__?|-+)[a-z0-9]+)*'
