@@ -227,6 +227,7 @@ impl Startup {
         // This comes before the server runs, so that a single replica handles no request before its restore.
         let leader = Leader {
             store: opened.store,
+            has_encryption: self.args.store.encryption_provider_config.is_some(),
             cache: Arc::clone(server.cache()),
             context: lease_api.context.clone(),
             client: clients.main,
@@ -393,6 +394,7 @@ struct Clients {
 struct Leader {
     /// The store without the fence, which the checks and the encryption at the start use.
     store: Arc<TransformedStore>,
+    has_encryption: bool,
     cache: Arc<StoreCache>,
     context: ControllerContext,
     client: Client,
@@ -406,14 +408,13 @@ impl Leader {
     async fn start(&self, watches: Watches) -> anyhow::Result<()> {
         data_format::check_and_record(&*self.store).await?;
         // Values are encrypted anew before the restore, because that changes the versions that the allocator
-        // remembers.
-        let encrypted = self
-            .store
-            .rewrite_stale()
-            .await
-            .context("values cannot be encrypted as configured")?;
-        if encrypted > 0 {
-            tracing::info!(encrypted, "values were encrypted with the first key");
+        // remembers. It reads the whole store, which is needless without keys.
+        if self.has_encryption {
+            let rewritten = self.store.rewrite_stale().await;
+            let encrypted = rewritten.context("values cannot be encrypted as configured")?;
+            if encrypted > 0 {
+                tracing::info!(encrypted, "values were encrypted with the first key");
+            }
         }
         self.cache
             .wait_until_fresh()

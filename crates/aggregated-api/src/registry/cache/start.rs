@@ -68,31 +68,39 @@ impl StoreCache {
     /// Loads the objects of the first page of a list, and then reads and loads its other pages.
     async fn load_objects(&self, first_page: Listing) -> Result<(), ApiError> {
         let revision = first_page.revision;
-        let mut page = first_page;
-        loop {
-            for record in &page.records {
-                let entry = Entry::decode(&record.key, &record.value, record.mod_revision)
-                    .map_err(|e| {
-                        ApiError::internal("the store holds an unreadable object", chain(&e))
-                    })?;
-                self.update_stored_bytes(None, Some(&entry));
-                self.kind(kind_prefix(&record.key)).load(entry);
-            }
-            let next_key = match page.records.last() {
+        let mut next_page = Some(first_page);
+        while let Some(page) = next_page {
+            let read_next = async {
+                let Some(last) = page.records.last().filter(|_| page.more) else {
+                    return Ok(None);
+                };
                 // The smallest key after the last one is that key followed by a zero byte.
-                Some(last) if page.more => format!("{}\0", last.key),
-                _ => return Ok(()),
+                let from = format!("{}\0", last.key);
+                let limit = Some(RECORDS_PER_READ);
+                let list = self
+                    .store
+                    .list(SERVED_PREFIX, Some(revision), Some(&from), limit);
+                list.await.map(Some)
             };
-            page = self
-                .store
-                .list(
-                    SERVED_PREFIX,
-                    Some(revision),
-                    Some(&next_key),
-                    Some(RECORDS_PER_READ),
-                )
-                .await?;
+            // The store reads the next page while this one is decoded.
+            let (read, loaded) =
+                futures::future::join(read_next, async { self.load_page(&page) }).await;
+            loaded?;
+            next_page = read?;
         }
+        Ok(())
+    }
+
+    fn load_page(&self, page: &Listing) -> Result<(), ApiError> {
+        for record in &page.records {
+            let entry =
+                Entry::decode(&record.key, &record.value, record.mod_revision).map_err(|e| {
+                    ApiError::internal("the store holds an unreadable object", chain(&e))
+                })?;
+            self.update_stored_bytes(None, Some(&entry));
+            self.kind(kind_prefix(&record.key)).load(entry);
+        }
+        Ok(())
     }
 
     /// Waits at the start until the cache has replayed the history up to `revision`. There is no timeout, because on a busy
