@@ -33,7 +33,7 @@ pub const NAME: &str = "cluster";
 pub struct LeaseAdmissionSpec {
     /// Whether validating rules for the API group `*` are enforced: the flag --enforce-admission.
     pub enforced: bool,
-    /// Whether rules that name this API group are always enforced. That is so since 0.9.0.
+    /// Whether rules that name this API group are always enforced.
     #[serde(default)]
     pub enforces_named_rules: bool,
 }
