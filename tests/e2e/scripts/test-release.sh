@@ -155,6 +155,7 @@ metadata:
   name: eu
 spec:
   targetRef: {apiVersion: crawl.example.com/v1alpha1, kind: ProxyPool, name: eu}
+  minReplicas: 3
   maxReplicas: 5
   dryRun: true
   metrics:
