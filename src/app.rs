@@ -27,7 +27,7 @@ use runtime_kit::kubeconfig::{self, Connection};
 use runtime_kit::leader::{Candidate, LeaderConfig, Lost};
 use runtime_kit::logging;
 use runtime_kit::metrics_server::MetricsServer;
-use runtime_kit::tasks::{Outcome, Spawner};
+use runtime_kit::tasks::{Outcome, Spawner, stop_on_signal};
 use runtime_kit::{Clock, Supervisor, SystemClock};
 use tokio::sync::mpsc;
 
@@ -81,7 +81,7 @@ async fn run_operator(args: OperatorArgs) -> anyhow::Result<()> {
     let supervisor = Supervisor::new();
     let tasks = supervisor.spawner();
     let grace = args.shutdown_grace;
-    let (report_lost_leadership, mut leadership_lost) = mpsc::channel(1);
+    let (report_lost_leadership, leadership_lost) = mpsc::channel(1);
     let startup = Startup {
         connected: health.ready_flag("kube-apiserver", "not connected yet"),
         listed: health.ready_flag("objects", "the objects are not listed yet"),
@@ -104,11 +104,28 @@ async fn run_operator(args: OperatorArgs) -> anyhow::Result<()> {
     });
     spawn_until_shutdown(&tasks, "start of controllers", startup.run());
     tokio::select! {
+        // The supervisor has to listen for signals first, or it could miss one.
+        biased;
         stopped = supervisor.run(grace) => Ok(stopped?),
         // A replica that has lost the leadership exits at once. If it waited for running work, that
         // work would overlap with the next leader's.
-        Some(error) = leadership_lost.recv() => Err(error.into()),
+        lost = wait_until_lost(leadership_lost) => lost,
     }
+}
+
+/// Waits until this replica loses the leadership. That is a failure, unless a signal has told the
+/// replica to stop, so that it was about to give the leadership up.
+async fn wait_until_lost(mut leadership_lost: mpsc::Receiver<Lost>) -> anyhow::Result<()> {
+    let told_to_stop = stop_on_signal()?;
+    let Some(lost) = leadership_lost.recv().await else {
+        return std::future::pending().await; // This replica does not lead, and never will.
+    };
+    if !told_to_stop.is_cancelled() {
+        return Err(lost.into());
+    }
+    let error = runtime_kit::chain(&lost).to_string();
+    tracing::warn!(error, "stopping without waiting for running work");
+    Ok(())
 }
 
 /// What the operator has before the API server answers, and needs to build its controllers.
@@ -229,7 +246,7 @@ impl Startup {
             };
             let reported = report.send(error).await;
             if reported.is_ok() {
-                // The receiver ends the process with this error, so the task must not end first.
+                // The receiver ends the process, so the task must not end first.
                 std::future::pending::<()>().await;
             }
         });

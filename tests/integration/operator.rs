@@ -6,6 +6,8 @@ use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy, ProxySpec};
 use crawl_api::{conditions, names};
+use devcluster::Signal;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Event;
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, ResourceExt};
@@ -14,8 +16,9 @@ use mock_cloud::model::{CreateInstance, InstanceState, Labels};
 use serde_json::json;
 
 use crate::support::{
-    Environment, OPERATOR, Operator, TIMEOUT, create, deleted, kubectl, pool_spec, provider_id,
-    proxy, ready, reason, replaced, wait_for, wait_until, zone_and_id,
+    Environment, OPERATOR, Operator, TIMEOUT, allow_leader_election, create, deleted, kubectl,
+    patch, pool_spec, provider_id, proxy, ready, reason, replaced, wait_for, wait_until,
+    zone_and_id,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -353,7 +356,8 @@ async fn a_standby_takes_over_when_the_leader_stops() {
         .await;
     assert!(!second.process.log().contains("leading"));
 
-    assert!(first.process.terminate().await.unwrap().success());
+    let status = first.process.terminate().await.unwrap();
+    assert!(status.success(), "{status}: {}", first.process.log());
     env.create_ready_proxy("second", ProxySpec::managed("local"))
         .await;
     assert!(second.process.log().contains("leading"));
@@ -361,6 +365,51 @@ async fn a_standby_takes_over_when_the_leader_stops() {
         ready(Some(&proxies.get("first").await.unwrap())).map(|p| p.name_any()),
         Some("first".into())
     );
+}
+
+/// Starts a leader that has work which does not end. Its Lease is in the namespace of the test.
+async fn start_busy_leader(env: &Environment) -> Operator {
+    allow_leader_election(env.cluster, env.namespace);
+    let cloud = &env.cloud.client;
+    cloud.add_create_faults(1, Fault::Hang).await.unwrap();
+    let leader = env.operator_with(&["--leader-elect-namespace", env.namespace]);
+    create(&env.proxies(), &proxy("p", ProxySpec::managed("local"))).await;
+    wait_for("the hanging create", async || {
+        let calls = cloud.calls().await.unwrap();
+        let hangs = calls.iter().any(|call| call.fault == Some(Fault::Hang));
+        hangs.then_some(())
+    })
+    .await;
+    leader
+}
+
+async fn take_leadership_away(env: &Environment) {
+    let leases: Api<Lease> = Api::namespaced(env.client.clone(), env.namespace);
+    let change = json!({"spec": {"holderIdentity": "another"}});
+    patch(&leases, "proxy-operator", change).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_leader_that_loses_its_lease_fails() {
+    let env = Environment::new("leader-lost").await;
+    let leader = start_busy_leader(&env).await.process;
+    take_leadership_away(&env).await;
+    assert_eq!(leader.wait(TIMEOUT).await.unwrap().code(), Some(1));
+    assert!(leader.log().contains("taken over by another"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_leader_that_loses_its_lease_after_sigterm_exits_with_success() {
+    let env = Environment::new("leader-stopping").await;
+    let leader = start_busy_leader(&env).await.process;
+    leader.signal(Signal::SIGTERM).unwrap();
+    leader.wait_for_log("SIGTERM", TIMEOUT).await.unwrap();
+    take_leadership_away(&env).await;
+    let status = leader.wait(TIMEOUT).await.unwrap();
+    assert!(status.success(), "{status}: {}", leader.log());
+    assert!(leader.log().contains("taken over by another"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -137,6 +137,8 @@ impl Environment {
         let mut command = Command::new(env!("CARGO_BIN_EXE_proxy-operator"));
         command
             .args(["--controllers", "autoscalers"])
+            // On a busy machine, the passes that are running at SIGTERM may need long.
+            .args(["--shutdown-grace", "2m"])
             .args(flags)
             .args(["--namespaces", self.namespace, "--bind-address"])
             .arg(admin.to_string())

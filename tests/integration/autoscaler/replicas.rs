@@ -14,19 +14,14 @@ use serde_json::json;
 use super::environment::Environment;
 use super::prometheus::QueryAnswer;
 use super::{PASSES, wait_for_queries};
-use crate::support::{Operator, TIMEOUT, cluster, kubectl, record_replicas, wait_for};
+use crate::support::{
+    Operator, TIMEOUT, allow_leader_election, cluster, record_replicas, wait_for,
+};
 
 /// Starts a leader and a standby. Their Lease is in the namespace of the test.
 async fn start_replicas(environment: &Environment) -> (Operator, Operator) {
     let namespace = environment.namespace;
-    for command in [
-        "create role leader-election --verb=get,create,update --resource=leases.coordination.k8s.io",
-        "create rolebinding leader-election --role=leader-election --serviceaccount=proxy-operator:proxy-operator",
-    ] {
-        let mut args = vec!["-n", namespace];
-        args.extend(command.split(' '));
-        kubectl(environment.cluster, &args);
-    }
+    allow_leader_election(environment.cluster, namespace);
     let flags = ["--leader-elect-namespace", namespace];
     let leader = environment.operator_with(&flags).await;
     wait_until_leading(&leader).await;

@@ -134,6 +134,8 @@ impl Environment {
             ("--provisioning-poll", "200ms".into()),
             ("--deletion-poll", "200ms".into()),
             ("--drift-poll", "500ms".into()),
+            // On a busy machine, the passes that are running at SIGTERM may need long.
+            ("--shutdown-grace", "2m".into()),
             ("--echo-url", echo.url()),
             ("--echo-key-file", path(&echo.key_file())),
             ("--probe-ca-file", path(&echo.ca_file())),

@@ -323,3 +323,15 @@ pub(crate) async fn serve_leases(cluster: &Cluster, name: &str, flags: &[&str]) 
         .unwrap();
     process
 }
+
+/// Lets the operator keep the Lease of its leader election in this namespace.
+pub(crate) fn allow_leader_election(cluster: &Cluster, namespace: &str) {
+    for command in [
+        "create role leader-election --verb=get,create,update --resource=leases.coordination.k8s.io",
+        "create rolebinding leader-election --role=leader-election --serviceaccount=proxy-operator:proxy-operator",
+    ] {
+        let mut args = vec!["-n", namespace];
+        args.extend(command.split(' '));
+        kubectl(cluster, &args);
+    }
+}
