@@ -7,6 +7,7 @@ set of leases is a `Pool`, from which each request takes a ticket. A place is ro
 import asyncio
 import itertools
 import logging
+import math
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from time import monotonic, sleep
@@ -185,6 +186,51 @@ def test_threads_report_one_refusal_and_keep_the_exit_after_the_pause(exits):
     (refusal,) = server.refusals()
     assert "pace" in refusal
     assert "then" not in refusal
+
+
+def test_a_refused_page_comes_before_one_that_has_waited_during_the_pause(monkeypatch, turns):
+    # Otherwise a busy machine could let the new page go before the retry has its response.
+    monkeypatch.setattr("crawl_leases._lease.pace.PROBE_SECONDS", 600)
+    server = Server()
+    sent = []
+
+    async def fetch(proxy, page):
+        await proxy.ready()
+        sent.append(page)
+        proxy.ok()
+
+    async def retry(proxy):
+        await proxy.rate_limited(status=429)
+        await fetch(proxy, "refused")
+
+    async def crawl():
+        async with alease(target=server.site, client=server, pace=True) as proxy, asyncio.timeout(TIMEOUT):
+            await asyncio.gather(retry(proxy), fetch(proxy, "new"))
+
+    asyncio.run(crawl())
+    assert sent == ["refused", "new"]
+    assert len(turns) == 2
+
+
+def test_the_page_that_was_refused_first_gets_the_first_turn():
+    server = Server(pace(100))
+    served = []
+
+    async def take_turn(pacer, refused_at):
+        await pacer.wait_turn(refused_at=refused_at)
+        served.append(refused_at)
+
+    async def line_up(pacer):
+        pacer.keeper.paused_until = math.inf
+        waiting = asyncio.gather(*(take_turn(pacer, refused_at) for refused_at in (math.inf, 3, 1, 2)))
+        await asyncio.sleep(0)
+        pacer.keeper.paused_until = -math.inf
+        pacer.report_soon()  # The answer wakes the requests.
+        await waiting
+
+    with lease(target=server.site, client=server) as proxy:
+        _background.submit(line_up(proxy._held().pacer)).result(TIMEOUT)
+    assert served == [1, 2, 3, math.inf]
 
 
 def test_the_successes_before_a_refusal_reach_the_server_with_it():

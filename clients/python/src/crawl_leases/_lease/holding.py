@@ -19,6 +19,7 @@ reports and deletes that outlast their state.
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import replace
 from time import monotonic
@@ -195,11 +196,11 @@ class Holding:
             await asyncio.wait([self._task])
         return self.exit
 
-    async def next_turn(self) -> Exit:
-        """Like `next_exit`, but also waits until the pace lets a request start."""
+    async def next_turn(self, refused_at: float = math.inf) -> Exit:
+        """Like `next_exit`, but also waits until the pace lets a request start. A retry has a time in `refused_at`."""
         while True:
             await self.next_exit()
-            if (pacer := self.pacer) is None or await pacer.wait_turn():
+            if (pacer := self.pacer) is None or await pacer.wait_turn(refused_at=refused_at):
                 return self.exit
 
     async def is_draining(self) -> bool:
@@ -290,11 +291,16 @@ class Holding:
             await asyncio.wait([reporting], timeout=RELEASE_PATIENCE)
         return await self.next_exit()
 
-    async def slow_down(self, used: Exit, started: float, status: int | None, retry_after: int | None) -> Exit:
-        """The site has refused a request for its rate. Returns after the pause, or else with another exit."""
+    async def slow_down(
+        self, used: Exit, started: float, status: int | None, retry_after: int | None, refused_at: float
+    ) -> Exit:
+        """The site has refused a request for its rate. Returns when its retry may start, or else with another exit.
+
+        `refused_at` says when its page was first refused.
+        """
         if (pacer := self.pacer_of(used)) and pacer.can_pause:
             pacer.refuse(None, Refusal(started, monotonic(), status, retry_after))
-            await pacer.wait_while_paused()
+            await pacer.reserve_turn(refused_at)
         elif not self._lease.keeps_pace or not used.is_fixed:
             report = {"result": "RateLimited", "httpStatus": status, "retryAfterSeconds": retry_after}
             return await self.replace(used, {key: value for key, value in report.items() if value is not None})

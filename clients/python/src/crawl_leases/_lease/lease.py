@@ -106,6 +106,8 @@ class _Caller:
     reads: list[str] = field(default_factory=list)
     #: When its last report returned.
     reported: float = -math.inf
+    #: When it began to report rate limits, if it has reported nothing else since. Its next request is then a retry.
+    refused_at: float = math.inf
 
     @property
     def uses_browser(self) -> bool:
@@ -117,11 +119,12 @@ class _Caller:
         is_repeated = self.reads.count(name) >= (2 if name == "url" else 1)
         return self.turn is not None and now < self.turn + SAME_REQUEST_SECONDS and not is_repeated
 
-    def end_request(self, now: float) -> float:
+    def end_request(self, now: float, *, is_rate_limited: bool = False) -> float:
         """Returns when the request has started."""
         started = max(self.reported, now - UNSEEN_REQUEST_SECONDS) if self.turn is None else self.turn
         self.turn = None
         self.reported = now
+        self.refused_at = min(self.refused_at, now) if is_rate_limited else math.inf
         return started
 
 
@@ -300,8 +303,10 @@ class _Lease:
     def _slow_down(self, retry_after: float | str | None, status: int | None) -> "Future[Exit]":
         holding = self._held()
         used = self._used()
-        started = self._caller().end_request(monotonic())
-        return _background.submit(holding.slow_down(used, started, status, retry_after_seconds(retry_after)))
+        caller = self._caller()
+        started = caller.end_request(monotonic(), is_rate_limited=True)
+        seconds = retry_after_seconds(retry_after)
+        return _background.submit(holding.slow_down(used, started, status, seconds, caller.refused_at))
 
     def _used(self) -> Exit:
         """Returns the exit that a report of this caller is about."""
@@ -385,7 +390,7 @@ class Proxy(_Lease):
         return current
 
     def _wait_for_turn(self, holding: Holding) -> Exit:
-        return _background.wait(_background.submit(holding.next_turn()))
+        return _background.wait(_background.submit(holding.next_turn(self._caller().refused_at)))
 
     def _has_limit(self) -> bool:
         """Whether a request may have to wait. That is not known while the exit changes."""
@@ -397,7 +402,7 @@ class Proxy(_Lease):
     def _after_report(self, had_turn: bool) -> None:
         # A program that reads the proxy once for many requests can only be held back here.
         if not had_turn and (pacer := self._held().pacer) and self._has_limit():
-            _background.wait(_background.submit(pacer.wait_turn()))
+            _background.wait(_background.submit(pacer.wait_turn(refused_at=self._caller().refused_at)))
         super()._after_report(had_turn)
 
     def _current(self) -> Exit:
@@ -449,8 +454,9 @@ class AsyncProxy(_Lease):
 
     async def ready(self) -> None:
         """Waits while the lease gets another proxy. With `pace=True`, it also takes the turn for one request."""
-        await asyncio.wrap_future(_background.submit(self._held().next_turn()))
-        self._begin_request(self._caller())
+        caller = self._caller()
+        await asyncio.wrap_future(_background.submit(self._held().next_turn(caller.refused_at)))
+        self._begin_request(caller)
 
 
 lease = Proxy

@@ -11,9 +11,10 @@ import asyncio
 import logging
 import math
 import os
+from bisect import insort
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from time import monotonic
 from typing import Any, Protocol
@@ -23,7 +24,7 @@ from .._kube.api import HTTP_STATUS, is_object_missing, is_outage
 from .._kube.availability import is_unavailable
 from ..errors import ApiError, LeaseError
 from .exit import Exit
-from .pace import Gate, Pace, Refusal, Timekeeper
+from .pace import PROBE_SECONDS, Gate, Pace, Refusal, Timekeeper
 from .sender import ONLY_COUNTS, ROUTINE, SOON, Message, Sender, Spec
 from .turns import Turns
 
@@ -87,6 +88,10 @@ class Pacer:
         #: How many requests are in `wait_turn`.
         self.waiting = 0
         self._queue = asyncio.Lock()
+        #: For each waiting retry, when its page was first refused. They go in this order, and before the queue.
+        self._retries: list[float] = []
+        #: That time of the retry for which the latest turn was taken, until the retry uses it.
+        self._reserved_for: float | None = None
         self._changed = asyncio.Event()
         self._has_stopped = False
         self._planned: Message | None = None
@@ -103,32 +108,64 @@ class Pacer:
         """Whether the exit stops for some seconds after a refusal. A gateway does not, because its address changes."""
         return self._exit.is_fixed
 
-    async def wait_turn(self, host: str | None = None, *, is_control: bool = False) -> bool:
+    async def wait_turn(
+        self, host: str | None = None, *, is_control: bool = False, refused_at: float = math.inf
+    ) -> bool:
         """Takes the next turn. Returns False if the lease loses its exit first.
 
         `is_control` marks a request that only tests the exit. It also returns False if the exit is pausing.
+        `refused_at` marks a retry, and says when its page was first refused.
         """
+        if self._take_reserved_turn(refused_at):
+            return True
         self.waiting += 1
         try:
-            async with self._queue:
-                while not self._has_stopped and (turn := self.turns.turn(host)) > monotonic():
+            async with self._queue if refused_at == math.inf else self._line_up_retry(refused_at):
+                while not self._has_stopped and (turn := self._turn_for(host, refused_at)) > monotonic():
                     if is_control and self.is_pausing(host):
                         return False
                     self.hold_back(host)
                     await self._wait_for_change(turn)
                 if not self._has_stopped:
                     self.turns.start(host, monotonic(), counts_pages=is_control)
+                    self._reserved_for = None
                 return not self._has_stopped
         finally:
             self.waiting -= 1
             self._holder.pace_changed()
 
+    async def reserve_turn(self, refused_at: float) -> None:
+        """Takes a turn for a retry that the program has yet to begin. Its call of `wait_turn` then gets this turn.
+
+        Otherwise the pages that have lined up during the pause would use up the site's allowance each time.
+        """
+        has_turn = await self.wait_turn(refused_at=refused_at)
+        if has_turn:
+            self._reserved_for = refused_at
+
+    def _take_reserved_turn(self, refused_at: float) -> bool:
+        """Whether a turn is reserved for this retry, and is still good. Any later turn ends a reservation."""
+        if self._reserved_for != refused_at:
+            return False
+        self._reserved_for = None
+        is_recent = monotonic() < self.keeper.last_start + PROBE_SECONDS
+        return is_recent and not (self._has_stopped or self.is_pausing(None))
+
+    @asynccontextmanager
+    async def _line_up_retry(self, refused_at: float) -> AsyncIterator[None]:
+        insort(self._retries, refused_at)
+        try:
+            yield
+        finally:
+            self._retries.remove(refused_at)
+            self._changed.set()
+
+    def _turn_for(self, host: str | None, refused_at: float) -> float:
+        """Returns when this request may start. That is unknown while an older retry waits."""
+        return math.inf if self._retries and self._retries[0] < refused_at else self.turns.turn(host)
+
     def is_pausing(self, host: str | None) -> bool:
         return self.turns.of(host).paused_until > monotonic()
-
-    async def wait_while_paused(self) -> None:
-        while not self._has_stopped and self.keeper.paused_until > monotonic():
-            await self._wait_for_change(self.keeper.paused_until)
 
     def hold_back(self, host: str | None) -> None:
         """Notes for the next report that a request has had to wait for its turn."""
