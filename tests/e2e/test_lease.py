@@ -87,8 +87,9 @@ def test_a_rate_limit_starts_a_cooldown_without_a_pace_or_if_it_lasts(
 
 
 def test_a_block_reaches_a_lease_that_keeps_a_ceiling(shop: Site) -> None:
+    """The pool has one password, so only the client can stop. A proxy that checks logins may answer 407 before that."""
     apply_site(shop, maxRequestsPerSecond=20)
-    with lease("six", target=shop.host) as proxy:
+    with lease("listed", target=shop.host) as proxy:
         assert fetch_with_recipe(proxy, shop.http) == 200
         apply_site(shop, blocked=True)
         with pytest.raises(NoProxyAvailable) as denied:
