@@ -9,15 +9,23 @@ challenge of its own exit, so that it can answer it.
 import pytest
 from crawling.node import connect
 from crawling.run import crawl, pages
+from crawling.slow_api import Faults, SlowApi
 from crawling.system import cooldowns
 from test_adapters import each_library
 from test_blocked_crawls import UNCHANGED, WITH_MARKS, block_page, client, is_good
 from test_fallback import CHEAP, two_pools
 from test_nodejs import FETCH, run
 
+from crawl_leases import Client
+from crawl_leases._page.comparison import WAIT_FOR_EXIT
+
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
 NAME = "cloudflare-challenge"
 COOKIE = {"Cookie": "user=1"}
+GET_ALL = """
+    const fetch = leaseFetch({ tls, session });
+    for (const url of urls) assert.equal((await fetch(url)).status, 200);"""
+each_engine = pytest.mark.parametrize("engine", ["python", pytest.param("forwarder", marks=pytest.mark.needs("npm"))])
 each_way_to_keep_an_exit = pytest.mark.parametrize("has_session", [False, True], ids=["cookie", "session"])
 
 
@@ -65,6 +73,45 @@ def test_no_page_is_lost_to_challenged_exits(has_session, good_pages, exits, nam
         assert all(is_good(fetch(url, headers=COOKIE)) for url in pages(shop.https, 8))
 
 
+def get_page_after_three_challenges(engine, shop, kubeconfig=None):
+    """After the first page of a session, the site challenges its exit until the fourth attempt at the next page."""
+
+    def policy(visit):
+        attempts = sum(seen.path == "/page" for seen in shop.visits)
+        is_challenged = visit.address == shop.visits[0].address and 1 <= attempts <= 3
+        return block_page(NAME) if is_challenged else None
+
+    shop.policy = policy
+    urls = [f"{shop.https}/home", f"{shop.https}/page"]
+    if engine == "python":
+        with client("requests", session=account(shop), client=Client(kubeconfig)) as fetch:
+            assert all(is_good(fetch(url)) for url in urls)
+    else:
+        with connect("six", kubeconfig=kubeconfig) as forwarder:
+            run(forwarder, FETCH + GET_ALL, urls=urls, session=account(shop))
+
+
+@pytest.mark.group("slow")
+@each_engine
+def test_a_slow_lease_api_is_not_taken_for_a_lack_of_other_exits(engine, web, shop, tmp_path):
+    kubeconfig = tmp_path / "kubeconfig"
+    SlowApi(web, kubeconfig, Faults(answer_delay=WAIT_FOR_EXIT + 2))
+    get_page_after_three_challenges(engine, shop, str(kubeconfig))
+    assert len(shop.addresses()) > 1
+
+
+@pytest.mark.group("slow")
+@each_engine
+def test_a_challenge_that_another_exit_has_not_got_is_still_retried_when_later_tests_fail(engine, shop):
+    def cut_later_tests(exit):
+        if len(shop.addresses()) > 1 and exit != shop.addresses()[0]:
+            raise OSError
+        return 0
+
+    shop.latency = cut_later_tests
+    get_page_after_three_challenges(engine, shop)
+
+
 @pytest.mark.group("more-crawls")
 @each_way_to_keep_an_exit
 @pytest.mark.parametrize("good_pages", [0, 5])
@@ -81,11 +128,8 @@ def test_a_spider_loses_no_page_to_a_challenged_exit(has_session, good_pages, sh
 @pytest.mark.parametrize("good_pages", [0, 3])
 def test_a_session_loses_no_page_to_a_challenged_exit_in_node(good_pages, shop):
     challenge_first_exits(shop, good_pages)
-    text = """
-        const fetch = leaseFetch({ tls, session });
-        for (const url of urls) assert.equal((await fetch(url)).status, 200);"""
     with connect("six") as forwarder:
-        run(forwarder, FETCH + text, urls=pages(shop.https, 8), session=account(shop))
+        run(forwarder, FETCH + GET_ALL, urls=pages(shop.https, 8), session=account(shop))
 
 
 def answer_challenge(fetch, shop):

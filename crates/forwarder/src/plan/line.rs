@@ -21,7 +21,7 @@ use crawl_api::lease::denial::{EndedBy, LeaseDenial};
 use super::action::Action;
 use super::lease::Bottleneck;
 use super::request::{Line, Purpose, Request, Step};
-use super::route::{RequestId, Route, RouteId};
+use super::route::{RequestId, Route, RouteId, RouteKey};
 use super::state::State;
 use crate::refusal::ForwarderRefusal;
 
@@ -102,6 +102,17 @@ impl State {
                 request.wanted_until = until;
             }
         }
+    }
+
+    /// Whether the route has asked for a lease, and the server has not answered yet.
+    pub(crate) fn awaits_server(&self, key: &RouteKey) -> bool {
+        let route = self.route_ids.get(key).and_then(|id| self.routes.get(id));
+        route.is_some_and(|route| {
+            self.requests_of(route).any(|request| {
+                matches!(request.step, Step::InLine | Step::Asking)
+                    && self.refusal_for(route, request).is_none()
+            })
+        })
     }
 
     /// Returns why a request has no lease yet. A request in the line has not asked the server, so it has the refusal of one

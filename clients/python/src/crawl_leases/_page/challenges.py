@@ -6,8 +6,8 @@ answer it through its own exit. The forwarder does the same in fleet/turns/chall
 
 The test is a control request, so a challenge on a single path counts as a forbidden page.
 
-`Page` calls these functions. A `Case` is the attempt that got the challenge, and its `ticket` describes the lease that
-it used. `Steps` is a generator that asks the HTTP library's adapter to send the requests of the test.
+A `Case` is the attempt that got the challenge, and its `ticket` describes the lease that it used. `Steps` is a
+generator that asks the HTTP library's adapter to send the requests of the test.
 """
 
 from .._responses.outcome import Result
@@ -17,24 +17,32 @@ from .comparison import ask_other_exits, is_served
 from .steps import Steps
 
 
-def is_retried(case: Case, host: str | None) -> Steps[bool]:
-    """Yields the steps of the test, and returns whether to retry. `host` is the page's, if the leases serve several."""
-    ticket = case.ticket
-    if not case.sent.may_repeat or case.sent.in_browser:
-        return False
-    if case.wanted.session is None and not ticket.has_login:
-        return False  # The crawl keeps no exit, so the rule for failures retries the challenge anyway.
-    if ticket.has_login and case.crawl.raises_refused and not ticket.has_posted:
-        return True  # The program would get an exception, and has no login to lose.
-    if not (case.has_control_page or ticket.standing.has_worked):
-        return True  # Before its first success, a crawl has no login to lose, and searches for an exit.
-    page = case.memory.host.controls.page
-    all_answers = yield from ask_other_exits(case, page, host, is_served, ticket.exit.next_pools)
-    answers = [answer.outcome for answer in all_answers if answer.outcome.has_passed_proxy]
-    if not answers:
-        # No test has reached the site, so the page is retried until it has failed SUSPECT_STREAK times.
-        return len(case.progress.failures) + 1 < SUSPECT_STREAK
-    return answers[-1].result == Result.OK or not any(answer.is_challenge for answer in answers)
+class ChallengeTest:
+    """Tests other exits for the challenges that one page gets."""
+
+    def __init__(self) -> None:
+        #: Whether a test has shown that other exits do not get the challenge.
+        self._others_get_none = False
+
+    def is_retried(self, case: Case, host: str | None) -> Steps[bool]:
+        """Yields the steps of the test, and returns whether to retry. `host` is the page's, if leases serve several."""
+        ticket = case.ticket
+        if not case.sent.may_repeat or case.sent.in_browser:
+            return False
+        if case.wanted.session is None and not ticket.has_login:
+            return False  # The crawl keeps no exit, so the rule for failures retries the challenge anyway.
+        if ticket.has_login and case.crawl.raises_refused and not ticket.has_posted:
+            return True  # The program would get an exception, and has no login to lose.
+        if not (case.has_control_page or ticket.standing.has_worked):
+            return True  # Before its first success, a crawl has no login to lose, and searches for an exit.
+        page = case.memory.host.controls.page
+        all_answers = yield from ask_other_exits(case, page, host, is_served, ticket.exit.next_pools)
+        answers = [answer.outcome for answer in all_answers if answer.outcome.has_passed_proxy]
+        if not answers:
+            # If no test has ever reached the site, the page is retried until it has failed SUSPECT_STREAK times.
+            return self._others_get_none or len(case.progress.failures) + 1 < SUSPECT_STREAK
+        self._others_get_none = answers[-1].result == Result.OK or not any(answer.is_challenge for answer in answers)
+        return self._others_get_none
 
 
 def is_ignored_by_program(case: Case) -> bool:

@@ -18,7 +18,7 @@ from time import monotonic
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from .._kube.api import exceeds_quota
+from .._kube.api import REQUEST_TIMEOUT, exceeds_quota
 from .._lease.wanted import Wanted
 from .._pool import HANDOVER_SECONDS, Pool, Ticket, Tried
 from .._responses.outcome import Outcome, Result
@@ -35,7 +35,7 @@ log = logging.getLogger("crawl_leases")
 
 #: The number of other exits that are tested.
 TESTED_EXITS = 5
-#: The longest wait for each of them, in seconds.
+#: The longest wait for each of them in seconds, unless the server has not answered by then.
 WAIT_FOR_EXIT = 5.0
 #: A part of a path that cannot be a key or a token: a short word, or a number.
 _PLAIN_SEGMENT = re.compile(r"[a-z._-]{0,10}|v?[0-9]{1,6}")
@@ -175,8 +175,11 @@ def _acquire_other(pool: Pool, wanted: Wanted, held: list[Ticket], host: str | N
     now = monotonic()
 
     def gives_up() -> bool:
-        # Even a full pool may have an exit in a moment, because the last test is still releasing its own.
-        return monotonic() > now + (HANDOVER_SECONDS if pool.obstacle(wanted) else WAIT_FOR_EXIT)
+        if pool.obstacle(wanted):
+            # Even a full pool may have an exit in a moment, because the last test is still releasing its own.
+            return monotonic() > now + HANDOVER_SECONDS
+        # A slow server does not show that there is no other exit.
+        return monotonic() > now + (REQUEST_TIMEOUT if pool.awaits_server(wanted) else WAIT_FOR_EXIT)
 
     avoided = Tried({it.exit.name for it in held}, with_error=(), at=now, needs_new_exit=True)
     acquiring = pool.acquire(wanted, avoided, gives_up, host)

@@ -27,9 +27,10 @@ from .._responses.tunnel import CONTROL_SECONDS, control_connect
 from .._rule.attempt import is_odd_status
 from .._rule.moves import needs_comparison
 from .._rule.retry import Retries
-from . import challenges, comparison, conclusion, control, examination, news, overdue
+from . import comparison, conclusion, control, examination, news, overdue
 from .acquire import Acquire
 from .case import SAFE_METHODS, Address, Case, Progress, Ruling, Sent, attempt_of
+from .challenges import ChallengeTest
 from .crawl import Crawl
 from .deadline import Deadline
 from .examination import Examined
@@ -54,6 +55,7 @@ class Page:
         self._paced_host = self.address.hostname if by_host else None
         self._judge = Judge(Retries(crawl.retries, retries, is_robots_txt=self.address.is_robots_txt))
         self._fallback = Fallback(self.address.hostname)
+        self._challenge_test = ChallengeTest()
         self._was_retried = retries > 0
         #: Whether a redirect has led to this page.
         self._is_hop = False
@@ -269,7 +271,7 @@ class Page:
         if outcome.is_proxy_at_fault or (outcome.no_tunnel and ticket.backoff.is_failing):
             yield CloseIdleConnections()
         if outcome.is_refusing_challenge and not self.is_in_fallback:
-            retries_challenge = yield from challenges.is_retried(case, self._paced_host)
+            retries_challenge = yield from self._challenge_test.is_retried(case, self._paced_host)
         return case._replace(outcome=outcome, ended=monotonic(), retries_challenge=retries_challenge)
 
     def _compare_exits(self, case: Case) -> Steps[Case]:

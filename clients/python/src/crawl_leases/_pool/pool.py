@@ -198,6 +198,12 @@ class Pool:
         site = self._sites.get(wanted)
         return self._api.outage or (denial_of(site, self._slots) if site else None)
 
+    def awaits_server(self, wanted: Wanted) -> bool:
+        """Whether the site has asked for a lease, and the server has not answered yet."""
+        site = self._sites.get(wanted)
+        incoming = site.supply.incoming if site else None
+        return incoming is not None and not incoming.is_pending
+
     def is_in_moving_line(self, wanted: Wanted) -> bool:
         """Whether the site only waits until the crawler's many other sites have had their slots."""
         site = self._sites.get(wanted)

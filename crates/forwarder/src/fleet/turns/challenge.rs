@@ -42,8 +42,8 @@ impl Attempts {
         if !attempt.has_control_page {
             return Some(true);
         }
-        // If no other exit can be tested, the page is retried up to this number of attempts. A crawl that has only one
-        // lease reaches another exit after a few pauses.
+        // If no other exit has ever been tested, the page is retried up to this number of attempts. A crawl that has only
+        // one lease reaches another exit after a few pauses.
         let most_attempts = if attempt.has_session {
             SUSPECT_STREAK
         } else {
@@ -52,8 +52,13 @@ impl Attempts {
         let other_exits = self.test_other_exits(usage).await?;
         Some(match other_exits {
             OtherExits::Challenged => false,
-            OtherExits::NotChallenged => true,
-            OtherExits::Unavailable => self.retries.tries() + 1 < most_attempts,
+            OtherExits::NotChallenged => {
+                self.others_get_no_challenge = true;
+                true
+            },
+            OtherExits::Unavailable => {
+                self.others_get_no_challenge || self.retries.tries() + 1 < most_attempts
+            },
         })
     }
 

@@ -13,13 +13,14 @@ use std::time::Duration;
 use super::judge::wait_for_control;
 use super::{Attempts, Reported, TurnPurpose};
 use crate::fleet::pace::take_turn;
+use crate::fleet::shared::Fleet;
 use crate::fleet::usage::Usage;
 use crate::plan::{Connection, RouteKey};
 use crate::retry::{Attempt, ControlPage, Kind, does_better, needs_comparison};
 
 /// The most other exits that are tested.
 const TESTED_EXITS: usize = 5;
-/// The longest wait for each of them.
+/// The longest wait for each of them, unless the server has not answered by then.
 const WAIT_FOR_EXIT: Duration = Duration::from_secs(3);
 
 impl Attempts {
@@ -122,8 +123,8 @@ impl Attempts {
                 tried: Some(&tried),
                 ..Connection::new(&to, self.client_port)
             };
-            let turn = tokio::time::timeout(WAIT_FOR_EXIT, take_turn(&fleet, &key, connection));
-            let Ok(Ok(other)) = self.client.unless_gone(Box::pin(turn)).await? else {
+            let turn = take_test_turn(&fleet, &key, connection);
+            let Some(other) = self.client.unless_gone(Box::pin(turn)).await? else {
                 break;
             };
             let address = &other.visit.exit.ip;
@@ -142,5 +143,25 @@ impl Attempts {
             }
         }
         Some(answers)
+    }
+}
+
+/// Waits for a turn on another exit. Returns `None` if the pool has none to spare.
+async fn take_test_turn(
+    fleet: &Arc<Fleet>,
+    key: &RouteKey,
+    connection: Connection<'_>,
+) -> Option<Usage> {
+    // A slow server does not show that there is no other exit. The plan ends the wait if no answer comes at all.
+    let patience = async {
+        fleet.clock.sleep(WAIT_FOR_EXIT).await;
+        while fleet.table.lock().state.awaits_server(key) {
+            fleet.clock.sleep(WAIT_FOR_EXIT).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        turn = take_turn(fleet, key, connection) => turn.ok(),
+        () = patience => None,
     }
 }

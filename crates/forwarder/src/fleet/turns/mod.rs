@@ -164,6 +164,7 @@ fn start_page(
         suspects: Vec::new(),
         failed_tunnels: Vec::new(),
         confirmed_402s: 0,
+        others_get_no_challenge: false,
         last_answer: None,
         logged_wait: None,
     };
@@ -225,6 +226,8 @@ struct Attempts {
     failed_tunnels: Vec<(String, f64)>,
     /// The number of consecutive control requests that have worked after a 402.
     confirmed_402s: u32,
+    /// Whether a test has shown that other exits do not get the challenge which this page has got.
+    others_get_no_challenge: bool,
     /// What the proxy or the site has answered, if the last attempt has failed.
     last_answer: Option<String>,
     /// The last cause that the debug log has for the wait before the next request.
