@@ -180,9 +180,9 @@ lease_with "$outside/kubectl-px_${version}_linux_$arch"
 
 step "krew installs the plugin, and the commands of its caveats add the other two"
 GOBIN=$PWD/target/tools go install sigs.k8s.io/krew/cmd/krew@v0.4.3
-export KREW_ROOT=$outside/krew KREW_NO_UPGRADE_CHECK=1
-PATH=$KREW_ROOT/bin:$PATH target/tools/krew install --manifest-url "$repository_url/releases/download/v$version/px.yaml" 2>&1 |
-    tee "$dir/krew.txt"
+export KREW_ROOT=$outside/krew
+# Without this variable, or with --manifest-url in place of --manifest, krew would connect to GitHub.
+KREW_NO_UPGRADE_CHECK=1 PATH=$KREW_ROOT/bin:$PATH target/tools/krew install --manifest target/dist/px.yaml 2>&1 | tee "$dir/krew.txt"
 check_notices "$KREW_ROOT/store/px/v$version"
 grep -o 'ln -s.*' "$dir/krew.txt" | sh -ex
 lease_with "$KREW_ROOT/bin"
