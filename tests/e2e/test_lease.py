@@ -68,8 +68,13 @@ def fetch_with_recipe(proxy: Proxy, url: str) -> int:
 def test_the_recipe_keeps_its_exit_at_a_rate_limit_and_the_server_learns_the_rate(shop: Site) -> None:
     limit = Bucket(rate=4, burst=2)
     with limit.guarding(shop) as url, lease("six", target=shop.host) as proxy, ThreadPoolExecutor(4) as threads:
-        assert list(threads.map(fetch_with_recipe, [proxy] * 24, [url] * 24)) == [200] * 24
-        assert wait_for("the rate", lambda: site_status(shop).get("learnedRequestsPerSecond"))
+
+        def rate_after(pages: int) -> float | None:
+            assert list(threads.map(fetch_with_recipe, [proxy] * pages, [url] * pages)) == [200] * pages
+            return site_status(shop).get("learnedRequestsPerSecond")
+
+        # The server learns from several reports. If those are slow, the crawl has to go on for them.
+        assert rate_after(24) or wait_for("the rate", lambda: rate_after(4))
     assert any(hit.was_refused for hit in limit.hits)
     assert len(shop.addresses()) == 1
     assert cooldowns(shop) == set()
