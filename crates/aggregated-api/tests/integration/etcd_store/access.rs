@@ -94,6 +94,7 @@ async fn a_denied_permission_is_reported_with_the_remedy() {
         for error in [
             store.get("a").await.err(),
             store.txn(Vec::new(), vec![put("a", "1")]).await.err(),
+            // The pinned etcd denies this too, whereas 3.5.21, for example, tells everybody its status.
             store.update_size().await.err(),
             EtcdStore::connect(options).await.err(),
         ] {
