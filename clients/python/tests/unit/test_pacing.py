@@ -19,6 +19,7 @@ from fake_server import SingleRequests
 from crawl_leases import ApiError, ConfigurationError, NoProxyAvailable, _background, alease, lease
 from crawl_leases._kube.api import Lease
 from crawl_leases._lease import lease as _lease
+from crawl_leases._lease.holding import Holding
 from crawl_leases._lease.pace import Refusal, Timekeeper
 from crawl_leases._lease.wanted import Wanted
 from crawl_leases._pool import Pool, Tried, surplus
@@ -191,6 +192,7 @@ def test_threads_report_one_refusal_and_keep_the_exit_after_the_pause(exits):
 def test_a_refused_page_comes_before_one_that_has_waited_during_the_pause(monkeypatch, turns):
     # Otherwise a busy machine could let the new page go before the retry has its response.
     monkeypatch.setattr("crawl_leases._lease.pace.PROBE_SECONDS", 600)
+    monkeypatch.setattr("crawl_leases._lease.pacer.PROBE_SECONDS", 600)
     server = Server()
     sent = []
 
@@ -212,7 +214,28 @@ def test_a_refused_page_comes_before_one_that_has_waited_during_the_pause(monkey
     assert len(turns) == 2
 
 
-def test_the_page_that_was_refused_first_gets_the_first_turn():
+def test_only_the_next_request_after_a_refusal_is_a_retry(monkeypatch):
+    server = Server()
+    ranks = []
+    next_turn = Holding.next_turn
+
+    async def record(holding, refused_at):
+        ranks.append(refused_at)
+        return await next_turn(holding, refused_at)
+
+    async def crawl():
+        async with alease(target=server.site, client=server, pace=True) as proxy, asyncio.timeout(TIMEOUT):
+            await proxy.rate_limited(status=429)
+            await proxy.ready()
+            await proxy.ready()
+
+    monkeypatch.setattr(Holding, "next_turn", record)
+    asyncio.run(crawl())
+    assert [rank < math.inf for rank in ranks] == [True, False]
+
+
+@pytest.mark.parametrize(("refusals", "order"), [(1, [1, 2, 3, math.inf]), (2, [math.inf, 3, 1, 2])])
+def test_the_page_that_was_refused_first_gets_the_first_turn_unless_that_has_failed(refusals, order):
     server = Server(pace(100))
     served = []
 
@@ -222,6 +245,7 @@ def test_the_page_that_was_refused_first_gets_the_first_turn():
 
     async def line_up(pacer):
         pacer.keeper.paused_until = math.inf
+        pacer.keeper.refusal_streak = refusals
         waiting = asyncio.gather(*(take_turn(pacer, refused_at) for refused_at in (math.inf, 3, 1, 2)))
         await asyncio.sleep(0)
         pacer.keeper.paused_until = -math.inf
@@ -230,7 +254,7 @@ def test_the_page_that_was_refused_first_gets_the_first_turn():
 
     with lease(target=server.site, client=server) as proxy:
         _background.submit(line_up(proxy._held().pacer)).result(TIMEOUT)
-    assert served == [1, 2, 3, math.inf]
+    assert served == order
 
 
 def test_the_successes_before_a_refusal_reach_the_server_with_it():

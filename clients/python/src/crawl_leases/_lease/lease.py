@@ -106,8 +106,10 @@ class _Caller:
     reads: list[str] = field(default_factory=list)
     #: When its last report returned.
     reported: float = -math.inf
-    #: When it began to report rate limits, if it has reported nothing else since. Its next request is then a retry.
+    #: If its next request is a retry: when that page was first refused.
     refused_at: float = math.inf
+    #: The same for the request that it is sending.
+    retry_of: float = math.inf
 
     @property
     def uses_browser(self) -> bool:
@@ -124,7 +126,8 @@ class _Caller:
         started = max(self.reported, now - UNSEEN_REQUEST_SECONDS) if self.turn is None else self.turn
         self.turn = None
         self.reported = now
-        self.refused_at = min(self.refused_at, now) if is_rate_limited else math.inf
+        self.refused_at = min(self.refused_at, self.retry_of, now) if is_rate_limited else math.inf
+        self.retry_of = math.inf
         return started
 
 
@@ -276,6 +279,8 @@ class _Lease:
         """Notes that the caller has got its turn, and sends its request now."""
         caller.turn = monotonic()
         caller.reads = []
+        caller.retry_of = caller.refused_at
+        caller.refused_at = math.inf
         self._open_turns.release()
         if pacer := self._held().pacer:
             pacer.keeper.note_sent(caller.turn)
@@ -368,8 +373,8 @@ class Proxy(_Lease):
     ) -> None:
         """The site wants fewer requests. `retry_after` may be the header of the answer.
 
-        Returns after a pause, with the same exit. If the site refuses it again and another one is free, or without a
-        pace, the exit changes.
+        Returns when the retry may start, with the same exit. If the site refuses it again and another one is free, or
+        without a pace, the exit changes.
         """
         self._count_refusal(bytes)
         had_turn = self._close_turn()
@@ -442,7 +447,7 @@ class AsyncProxy(_Lease):
     ) -> None:
         """The site wants fewer requests. `retry_after` may be the header of the answer.
 
-        Continues on another exit. With `pace=True`, it returns after a pause instead, with the same exit.
+        Continues on another exit. With `pace=True`, it returns when the retry may start, with the same exit.
         """
         self._count_refusal(bytes)
         await asyncio.wrap_future(self._slow_down(retry_after, status))

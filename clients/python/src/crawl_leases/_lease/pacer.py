@@ -118,10 +118,12 @@ class Pacer:
         """
         if self._take_reserved_turn(refused_at):
             return True
+        # After two refusals in a row, the page may be at fault. It then waits in the queue, so that others are tried.
+        rank = refused_at if self.keeper.refusal_streak <= 1 else math.inf
         self.waiting += 1
         try:
-            async with self._queue if refused_at == math.inf else self._line_up_retry(refused_at):
-                while not self._has_stopped and (turn := self._turn_for(host, refused_at)) > monotonic():
+            async with self._queue if rank == math.inf else self._line_up_retry(rank):
+                while not self._has_stopped and (turn := self._turn_for(host, rank)) > monotonic():
                     if is_control and self.is_pausing(host):
                         return False
                     self.hold_back(host)

@@ -18,6 +18,7 @@ from .._pool import Ticket
 from .._responses.outcome import Outcome, Result
 from .._rule.attempt import Attempt, Kind, Tie
 from .crawl import Crawl
+from .deadline import Deadline
 from .host_memory import HostMemory
 
 SAFE_METHODS = ("GET", "HEAD")
@@ -97,6 +98,7 @@ class Case(NamedTuple):
     #: It begins as the outcome in `sent`, and the checks refine it.
     outcome: Outcome
     ended: float
+    deadline: Deadline
     #: Whether the request follows a redirect, and the ticket that got the redirect unless a cache had it.
     is_hop: bool
     redirected: Ticket | None

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 
 from .._kube.api import REQUEST_TIMEOUT, exceeds_quota
 from .._lease.wanted import Wanted
-from .._pool import HANDOVER_SECONDS, Pool, Ticket, Tried
+from .._pool import HANDOVER_SECONDS, Ticket, Tried
 from .._responses.outcome import Outcome, Result
 from .._rule.attempt import Attempt, Kind
 from .._rule.controls import ControlPage
@@ -28,7 +28,6 @@ from .._rule.moves import does_better
 from ..errors import LeaseError
 from . import news
 from .case import Case, attempt_of, kind_of
-from .deadline import Deadline
 from .steps import Control, Steps, Wait
 
 log = logging.getLogger("crawl_leases")
@@ -48,7 +47,7 @@ class ExitAnswer(NamedTuple):
     attempt: Attempt
 
 
-def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps[bool]:
+def finds_better_exit(case: Case, host: str | None) -> Steps[bool]:
     """Returns whether the crawl should move. `host` is that of the page, if the leases serve several."""
     pool = case.crawl.pool
     with case.crawl.lock:
@@ -61,7 +60,7 @@ def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps
     for page in pages:
         answers = yield from ask_other_exits(case, page, host, partial(_ends_search, failure))
         if answers and does_better(answers[-1].attempt, failure):
-            has_turn = yield Wait(pool.wait_turn(case.ticket, lambda: deadline.has_passed or pool.is_closed))
+            has_turn = yield Wait(pool.wait_turn(case.ticket, lambda: case.deadline.has_passed or pool.is_closed))
             if not has_turn:
                 return False
             own = yield from _ask(case, page, case.ticket)
@@ -145,7 +144,7 @@ def ask_other_exits(
     try:
         for wanted, exits in exits_by_pool.items():
             for _ in range(exits):
-                ticket = yield from _acquire_other(pool, wanted, [case.ticket, *tickets], host)
+                ticket = yield from _acquire_other(case, wanted, [case.ticket, *tickets], host)
                 if ticket is None:
                     break
                 tickets.append(ticket)
@@ -170,11 +169,14 @@ def _wanted_for_tests(case: Case) -> Wanted:
     return replace(case.wanted, session=None, is_for_test=True)
 
 
-def _acquire_other(pool: Pool, wanted: Wanted, held: list[Ticket], host: str | None) -> Steps[Ticket | None]:
+def _acquire_other(case: Case, wanted: Wanted, held: list[Ticket], host: str | None) -> Steps[Ticket | None]:
     """Returns None if the pool has no further exit to spare."""
+    pool = case.crawl.pool
     now = monotonic()
 
     def gives_up() -> bool:
+        if case.deadline.has_passed:
+            return True
         if pool.obstacle(wanted):
             # Even a full pool may have an exit in a moment, because the last test is still releasing its own.
             return monotonic() > now + HANDOVER_SECONDS

@@ -251,6 +251,7 @@ class Page:
             sent,
             sent.outcome,
             ended=monotonic(),
+            deadline=self.deadline,
             is_hop=self._is_hop,
             redirected=self._redirected,
             redirects_to_refusal=redirects_to_refusal,
@@ -280,7 +281,7 @@ class Page:
             is_due = not self.is_in_fallback and needs_comparison(case.memory.host, attempt_of(case, case.outcome))
         if not is_due:
             return case
-        has_better_exit = yield from comparison.finds_better_exit(case, self._paced_host, self.deadline)
+        has_better_exit = yield from comparison.finds_better_exit(case, self._paced_host)
         return case._replace(has_better_exit=has_better_exit)
 
     def _compare_before_giving_up(self, case: Case) -> Steps[Case]:
