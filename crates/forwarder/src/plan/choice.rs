@@ -10,13 +10,14 @@
 
 use std::time::Duration;
 
+use super::connections::API_TIMEOUT;
 use super::lease::{Lease, LeaseId, OfferStep};
 use super::request::{Connection, Purpose, Step};
 use super::route::Route;
 use super::state::State;
 use crate::destination::Destination;
 
-/// The time after a connection in which its route asks for spare leases. It is also the longest wait for one.
+/// The time after a connection in which its route asks for spare leases. It is also a new page's longest wait for one.
 const GROWTH_TIME: Duration = Duration::from_secs(1);
 /// The longer wait that a retry accepts in order to avoid one doubt about an exit (see [`count_doubts`]).
 const RETRY_PATIENCE: Duration = Duration::from_secs(5);
@@ -412,12 +413,24 @@ pub(super) fn is_growth_due(state: &State, route: &Route, now: Duration) -> bool
 }
 
 /// Whether a spare lease will probably arrive in a moment. Without waiting for it, a burst would use only the first exit.
-pub(super) fn expects_spare_lease(state: &State, route: &Route, now: Duration) -> bool {
+/// A retry that would otherwise get the same lease again waits longer, because a slow server does not show that there is
+/// no other exit.
+pub(super) fn expects_spare_lease(
+    state: &State,
+    route: &Route,
+    has_tried_best: bool,
+    now: Duration,
+) -> bool {
+    let patience = if has_tried_best {
+        API_TIMEOUT
+    } else {
+        GROWTH_TIME
+    };
     let is_on_its_way = || {
         state.requests_of(route).any(|request| {
             request.purpose == Purpose::Spare
                 && request.step == Step::Asking
-                && now < request.wait.since + GROWTH_TIME
+                && now < request.wait.since + patience
         })
     };
     route.next_growth.is_none() && (is_on_its_way() || is_growth_due(state, route, now))

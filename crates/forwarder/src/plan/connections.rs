@@ -15,7 +15,7 @@ use super::choice::{
     Choice, Fitness, choose_for_retry, choose_kept, compute_fitness, expects_spare_lease,
     lacks_untried_exit,
 };
-use super::lease::Lease;
+use super::lease::{Lease, LeaseId};
 use super::request::{Purpose, Request, RetryCause, Step, WaitingConnection};
 use super::route::Route;
 use super::state::State;
@@ -23,7 +23,7 @@ use crate::destination::Destination;
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 
 /// The shortest wait for the first answer of the API, if the connection has no last resort.
-const API_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const API_TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait for the first answer of the API if the connection has a last resort. A retry waits as long for another exit.
 pub(super) const SHORT_WAIT: Duration = Duration::from_secs(3);
 /// A route stops asking for further leases for a connection once it has this number that are of no use to the connection.
@@ -117,7 +117,9 @@ fn judge_with_lease(
     // If the connection's page has failed through all leases, it waits a little for one that it has not tried.
     let tried = connection.tried.as_deref().unwrap_or_default();
     let needs_untried = waited < SHORT_WAIT && lacks_untried_exit(state, route, tried);
-    if !needs_untried && let Some(verdict) = judge_by_best_lease(state, route, best, waited, now) {
+    if !needs_untried
+        && let Some(verdict) = judge_by_best_lease(state, route, best, tried, waited, now)
+    {
         return verdict;
     }
     // The best lease is only a last resort, so the connection gets it only if no new lease comes soon.
@@ -137,13 +139,14 @@ fn judge_by_best_lease(
     state: &State,
     route: &Route,
     best: Choice<'_>,
+    tried: &[LeaseId],
     waited: Duration,
     now: Duration,
 ) -> Option<ConnectionVerdict> {
     let settings = &state.settings;
     let verdict = match best.fitness {
         Fitness::Good | Fitness::Borrowed => {
-            if !expects_spare_lease(state, route, now) {
+            if !expects_spare_lease(state, route, tried.contains(&best.id), now) {
                 ConnectionVerdict::Serve
             } else if best.lease.total_connections == 0 {
                 // Each lease gets one connection, and the others wait for the spare lease.

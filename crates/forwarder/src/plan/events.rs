@@ -131,7 +131,7 @@ impl State {
         // Nearly always a route neither grows nor has a request, and then nothing more has to be looked at.
         let waits_for_spare = (route_grows || !route.requests.is_empty())
             && choice.lease.total_connections >= connections_before_wait
-            && expects_spare_lease(self, route, now);
+            && expects_spare_lease(self, route, tried.contains(&choice.id), now);
         if waits_for_spare {
             return None;
         }

@@ -85,7 +85,7 @@ impl Evidence<'_> {
                 "The crawl of {site} uses HTTPS tunnels whose responses nobody sees, so let its client report them if you want bans to be noticed."
             ),
             State::Starting => format!(
-                "The crawl of {site} holds leases but has reported no page yet, so if that lasts, check that its crawler runs and read its log. A program that only uses the proxy's URL reports no pages."
+                "The crawl of {site} holds leases but has reported no page yet, so if that lasts, check that its crawler runs and does more than use the proxy's URL."
             ),
             State::Healthy => self.explain_health(),
             State::Unknown => format!(

@@ -577,6 +577,36 @@ fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
     assert!(![own, other].contains(&choose(&[])), "a new page waits");
 }
 
+/// Through the same lease, the page could be told twice to wait for an hour, and would then wait for minutes.
+#[test]
+fn a_retry_waits_for_another_exit_although_the_server_is_slow() {
+    let mut world = World::new(0, sample_pool(), &[settings()]);
+    let one_page = Habit {
+        pause: ENDLESS_PAUSE,
+        ..shop_crawler()
+    };
+    world.takes_turns = true;
+    world.add_client(0, one_page);
+    world.run(5);
+    let state = &mut world.forwarders[0].state;
+    let tried: Vec<_> = state.leases.keys().copied().collect();
+    assert_eq!(tried.len(), 1);
+    let key = Arc::clone(&state.routes.values().next().unwrap().key);
+    let to = Destination::parse(SHOP, Some(443)).unwrap();
+    let retry = Connection {
+        tried: Some(&tried),
+        ..Connection::new(&to, 0)
+    };
+    let arrival = state.add_connection(&key, retry, world.now);
+    assert!(matches!(arrival, Ok(Arrival::Waits(..))));
+
+    // The server does not answer the request for a spare lease.
+    for (seconds, waiting) in [(0, 1), (4, 1), (11, 0)] {
+        drop(state.settle(world.now + Duration::from_secs(seconds)));
+        assert_eq!(state.waiting.len(), waiting, "after {seconds} s");
+    }
+}
+
 /// A connection that has not asked `/turn` arrives while all leases pause, and waits. Afterwards it must still be
 /// treated as such a connection, which takes the oldest of equal leases.
 #[test]
