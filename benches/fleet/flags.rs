@@ -38,6 +38,9 @@ pub(crate) struct Flags {
     /// How long each state is measured, in seconds.
     #[arg(long, env = "FLEET_BENCH_SECONDS", value_parser = clap::value_parser!(u16).range(5..=3600))]
     seconds: Option<u16>,
+    /// The time between two probes of a proxy, in seconds. Slow cores cannot probe 10,000 proxies as often as by default.
+    #[arg(long, env = "FLEET_BENCH_INTERVAL", value_parser = clap::value_parser!(u16).range(10..=600))]
+    interval: Option<u16>,
     /// Further flags of the operator, separated by spaces.
     #[arg(long, env = "FLEET_BENCH_OPERATOR_ARGS", allow_hyphen_values = true)]
     operator_args: Option<String>,
@@ -147,6 +150,7 @@ impl Plan<'_> {
             && flags.leases == DEFAULT_LEASES
             && flags.phases.is_empty()
             && flags.pods.is_none()
+            && flags.interval.is_none()
             && flags.operator_args.is_none()
     }
 
@@ -166,9 +170,10 @@ impl Plan<'_> {
         Duration::from_secs(u64::from(self.flags.seconds.unwrap_or(usual)))
     }
 
-    /// The time between two probes of a proxy. It is the API's default, except with `--quick`.
+    /// The time between two probes of a proxy. It is the API's default, except with `--quick` or `--interval`.
     pub(crate) fn interval(&self) -> Duration {
-        Duration::from_secs(if self.flags.quick { 3 } else { 30 })
+        let usual = if self.flags.quick { 3 } else { 30 };
+        Duration::from_secs(u64::from(self.flags.interval.unwrap_or(usual)))
     }
 
     /// The timeout of a probe. It is the API's default, except with `--quick`.
