@@ -38,7 +38,7 @@ pub(crate) struct Flags {
     /// How long each state is measured, in seconds.
     #[arg(long, env = "FLEET_BENCH_SECONDS", value_parser = clap::value_parser!(u16).range(5..=3600))]
     seconds: Option<u16>,
-    /// The time between two probes of a proxy, in seconds. Slow cores cannot probe 10,000 proxies as often as by default.
+    /// The time between two probes of a proxy, in seconds [default: 30]. Raise it if the probes alone fill the cores.
     #[arg(long, env = "FLEET_BENCH_INTERVAL", value_parser = clap::value_parser!(u16).range(10..=600))]
     interval: Option<u16>,
     /// Further flags of the operator, separated by spaces.
