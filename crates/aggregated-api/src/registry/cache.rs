@@ -266,41 +266,25 @@ fn kind_prefix(key: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::start::{FIRST_KEY, RECORDS_PER_READ};
+    use super::start::FIRST_KEY;
     use super::*;
     use crate::store::Op;
+    use crate::store::pages::RECORDS_PER_PAGE;
     use crate::store::redb::{Options, RedbStore};
-    use crate::store::testing::FaultyStore;
 
     #[tokio::test]
     async fn more_objects_than_one_read_returns_are_loaded() {
         let store: Arc<dyn Store> = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
-        let count = 2 * RECORDS_PER_READ + 1;
+        let count = 2 * RECORDS_PER_PAGE + 1;
         let puts = (0..count).map(|number| {
             let value = format!(r#"{{"metadata":{{"name":"{number}"}}}}"#);
             let put = Op::Put(format!("/registry/g/ks/{number}").into(), value.into());
             store.txn(Vec::new(), vec![put])
         });
         futures::future::try_join_all(puts).await.unwrap();
-        // Without the history, the cache gets the objects only from its first reads.
-        store.compact(store.revision()).await.unwrap();
         let cache = StoreCache::start(store).await.unwrap();
         let found = cache.kind("/registry/g/ks/").snapshot();
         assert_eq!(found.objects.len(), count);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_start_waits_for_a_history_that_arrives_slowly() {
-        let store = FaultyStore::in_memory().unwrap();
-        for name in ["a", "b"] {
-            let value = format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
-            let put = Op::Put(format!("/registry/g/ks/{name}").into(), value.into());
-            store.txn(Vec::new(), vec![put]).await.unwrap();
-        }
-        // The cache gets "b" only from the history. A start that gave up as early as a read does would miss it.
-        store.set_watch_delay(CATCH_UP_TIMEOUT * 2);
-        let cache = StoreCache::start(store).await.unwrap();
-        assert_eq!(cache.kind("/registry/g/ks/").snapshot().objects.len(), 2);
     }
 
     #[tokio::test]

@@ -2,12 +2,12 @@
 
 use std::pin::pin;
 
-use futures::{Stream, TryStreamExt, stream};
+use futures::{Stream, TryStreamExt, future, stream};
 
 use super::{Error, Record, Revision, Store};
 
 /// The most records that are read from the store at a time.
-const RECORDS_PER_PAGE: usize = 1000;
+pub(crate) const RECORDS_PER_PAGE: usize = 1000;
 
 /// The records with this prefix, in key order. They are as they were at the revision `at`. If that is `None`, each page has
 /// the latest state, so the caller should be the only one who writes these keys.
@@ -41,8 +41,13 @@ pub async fn read_each(
     mut read: impl FnMut(Record) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut pages = pin!(read_pages(store, prefix, at));
-    while let Some(records) = pages.try_next().await? {
-        records.into_iter().try_for_each(&mut read)?;
+    let mut next = pages.try_next().await?;
+    while let Some(records) = next {
+        // The store reads the next page while this one is handled.
+        let handle = async { records.into_iter().try_for_each(&mut read) };
+        let (page, handled) = future::join(pages.try_next(), handle).await;
+        handled?;
+        next = page?;
     }
     Ok(())
 }

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
-use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -23,7 +21,6 @@ pub struct FaultyStore {
     capacity_bytes: AtomicU64,
     records_listed: AtomicUsize,
     longest_listing: AtomicUsize,
-    watch_delay: parking_lot::Mutex<Duration>,
 }
 
 /// Stalls the disk until it is dropped.
@@ -43,7 +40,6 @@ impl FaultyStore {
             capacity_bytes: AtomicU64::new(u64::MAX),
             records_listed: AtomicUsize::new(0),
             longest_listing: AtomicUsize::new(0),
-            watch_delay: parking_lot::Mutex::default(),
         }))
     }
 
@@ -61,11 +57,6 @@ impl FaultyStore {
     /// Delays transactions until the result is dropped. Then they are committed, even if their callers were cancelled.
     pub async fn stall(&self) -> Stall {
         Stall(Arc::clone(&self.disk).lock_owned().await)
-    }
-
-    /// Watches that start after this call get each batch after `delay`.
-    pub fn set_watch_delay(&self, delay: Duration) {
-        *self.watch_delay.lock() = delay;
     }
 
     /// Sets the result of [`Store::capacity_bytes`].
@@ -159,15 +150,7 @@ impl Store for FaultyStore {
     }
 
     fn watch(&self, prefix: &str, after: Revision) -> BoxStream<'static, Result<Batch, Error>> {
-        let batches = self.store.watch(prefix, after);
-        let delay = *self.watch_delay.lock();
-        let delayed = move |batch| async move {
-            if !delay.is_zero() {
-                tokio::time::sleep(delay).await;
-            }
-            batch
-        };
-        batches.then(delayed).boxed()
+        self.store.watch(prefix, after)
     }
 
     fn revision(&self) -> Revision {
