@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ::redb::{Database, ReadableDatabase, ReadableTable, StorageBackend};
@@ -22,6 +23,7 @@ use crate::store::Error;
 
 /// Interval at which the lock is tried.
 const LOCK_RETRY: Duration = Duration::from_millis(100);
+const READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// A step of opening that takes long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,7 +147,8 @@ fn open_checked(
         Ok((database, lacks_tables))
     };
     // redb can panic on damaged files.
-    let opened = std::panic::catch_unwind(AssertUnwindSafe(opening))
+    let checking = || std::panic::catch_unwind(AssertUnwindSafe(opening));
+    let opened = with_read_ahead(&overlay, checking)
         .unwrap_or_else(|_| Err(Error::Corrupt("its pages contradict each other".to_owned())));
     let (database, lacks_tables) = match opened {
         Err(Error::Corrupt(cause)) => return Err(damaged(space, &cause)),
@@ -163,6 +166,28 @@ fn open_checked(
     space.try_create_reserve();
     write_back_with_reserve(&overlay, space)?;
     Ok((database, recovery))
+}
+
+/// Runs `check` while another thread reads the file in order, which fills the system's cache. The
+/// check jumps between pages, and would otherwise wait for the disk at most of them.
+fn with_read_ahead<T>(file: &Overlay, check: impl FnOnce() -> T) -> T {
+    let is_checked = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut bytes = vec![0; READ_AHEAD_BYTES];
+            for offset in (0..).step_by(READ_AHEAD_BYTES) {
+                // A read fails at the end of the file. The check reports any error that matters.
+                if is_checked.load(Ordering::Relaxed)
+                    || file.read_original(offset, &mut bytes).is_err()
+                {
+                    break;
+                }
+            }
+        });
+        let result = check();
+        is_checked.store(true, Ordering::Relaxed);
+        result
+    })
 }
 
 /// Opens a database, and lets redb check and repair all its pages. The start of that check is reported once.
