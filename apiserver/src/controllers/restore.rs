@@ -1,10 +1,10 @@
 //! Restores the allocator's state from the store when the process starts, along with the daily usage, the
 //! identities of holders and the queue of ended leases.
 //!
-//! Records are read in pages, and objects are decoded one at a time, so that a start needs hardly more memory than the
+//! Records are read in pages, and objects are decoded a few at a time, so that a start needs hardly more memory than the
 //! running server.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use aggregated_api::error::ApiError;
 use aggregated_api::store::pages::read_each;
@@ -21,6 +21,8 @@ use crate::allocator::token_floors::TokenFloors;
 use crate::ended_leases::will_be_kept;
 use crate::objects::lease::status;
 use crate::objects::{cooldown_fields, site_fields};
+
+const LEASES_PER_BATCH: usize = 256;
 
 /// How many leases were restored.
 #[derive(Default)]
@@ -115,8 +117,7 @@ impl ControllerContext {
         let mut counts = LeaseCounts::default();
         let mut waiting = Vec::new();
         let mut holders = self.access.read(&*self.store).await?;
-        for lease in self.collections.leases.try_iter() {
-            let lease = &lease?;
+        self.for_each_lease(|lease| {
             let stored = status::stored_lease(lease);
             if let Some(holder) = holders.remove(&stored.key.uid) {
                 self.access.restore(stored.key.clone(), lease, holder);
@@ -124,7 +125,7 @@ impl ControllerContext {
             if matches!(stored.state, StoredState::Ended) {
                 counts.ended += 1;
                 self.restore_ended_lease(lease, stored.key);
-                continue;
+                return;
             }
             counts.active += 1;
             self.past_bindings.log().restore(lease);
@@ -134,7 +135,7 @@ impl ControllerContext {
             } else {
                 self.allocator.restore_lease(stored);
             }
-        }
+        })?;
         // The remaining holders belong to leases that no longer exist.
         let deleted: Vec<_> = holders.into_keys().collect();
         self.access.remove(&*self.store, &deleted).await?;
@@ -145,6 +146,26 @@ impl ControllerContext {
             self.allocator.restore_lease(lease);
         }
         Ok(counts)
+    }
+
+    /// Passes each lease to `restore`, while another thread decodes the next ones.
+    fn for_each_lease(&self, mut restore: impl FnMut(&ProxyLease)) -> Result<(), ApiError> {
+        let (sender, batches) = mpsc::sync_channel(1);
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                let mut leases = self.collections.leases.try_iter();
+                loop {
+                    let batch: Vec<_> = leases.by_ref().take(LEASES_PER_BATCH).collect();
+                    if batch.is_empty() || sender.send(batch).is_err() {
+                        break;
+                    }
+                }
+            });
+            for lease in batches.into_iter().flatten() {
+                restore(&lease?);
+            }
+            Ok(())
+        })
     }
 
     /// Schedules the deletion of an ended lease, or the update of a deleted one whose status does not show its end yet.
