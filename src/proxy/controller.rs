@@ -183,7 +183,7 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
 fn is_idle(proxy: &Proxy, observed: &Observed, action: Action) -> bool {
     matches!(
         action,
-        Action::PublishEndpoint | Action::AwaitRestart | Action::Wait
+        Action::PublishEndpoint | Action::AwaitRunning | Action::AwaitRestart | Action::Wait
     ) && observed.auth.is_complete()
         && instance::has_hash_of_request(proxy, observed)
 }

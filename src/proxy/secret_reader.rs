@@ -1,7 +1,7 @@
 //! Gets the Secrets of one pass, either from the API server or from the cache of earlier reads.
 //!
-//! Only a Proxy with a running instance reuses a Secret, and only to find out that there is nothing to do. A pass that has
-//! found anything else calls [`SecretReader::confirm`] before it acts.
+//! Only a managed Proxy reuses a Secret, and only to find out that there is nothing to do. A pass that has found anything
+//! else calls [`SecretReader::confirm`] before it acts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +27,8 @@ pub(super) struct SecretReader<'a> {
 
 impl<'a> SecretReader<'a> {
     pub(super) fn new(ctx: &'a Context, proxy: &'a Proxy) -> Self {
-        let has_running_instance = proxy.is_managed() && proxy.endpoint().is_some();
         Self {
-            may_reuse: has_running_instance,
+            may_reuse: proxy.is_managed(),
             ..Self::without_cache(ctx, proxy)
         }
     }

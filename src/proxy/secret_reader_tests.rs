@@ -95,6 +95,17 @@ async fn an_unchanged_secret_is_read_every_nine_minutes() {
 }
 
 #[tokio::test]
+async fn the_polls_of_a_starting_instance_read_no_secret() {
+    let fleet = Fleet::start().await;
+    let mut starting = Proxy::clone(&fleet.proxy());
+    starting.status.as_mut().unwrap().endpoint = None;
+    fleet.server.put(&starting);
+    fleet.cloud.instance.lock().as_mut().unwrap().state = InstanceState::Provisioning;
+    assert_eq!(fleet.reads_in_minutes(3).await, 0);
+    assert_eq!(fleet.proxy().phase(), Phase::Provisioning);
+}
+
+#[tokio::test]
 async fn a_withdrawn_permission_is_noticed_within_ten_minutes() {
     let fleet = Fleet::start().await;
     fleet.forbid_secrets();
