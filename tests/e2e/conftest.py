@@ -15,6 +15,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from itertools import islice
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -123,6 +124,17 @@ def web():
     """Fake sites and proxies on loopback, with the default pools of `system.pools`."""
     with Web() as web, pools(web):
         yield web
+
+
+_unused_exits = (f"127.0.{1 + WORKER}.{number}" for number in range(211, 255))
+
+
+@pytest.fixture
+def unused_pool(web: Web) -> Iterator[str]:
+    """A pool like `six` with new exits, because no crawl rotates to one that the session of another test remembers."""
+    proxies = [web._proxy(lambda _, exit=exit: exit, exit) for exit in islice(_unused_exits, 6)]
+    with pools(web, {"unused": (proxies, {"maxLeases": 1})}):
+        yield "unused"
 
 
 @pytest.fixture(params=["six", "listed"])

@@ -129,16 +129,16 @@ def test_real_bans_are_reported_and_lose_no_page(shop, tmp_path, library, most, 
     assert cooldowns(shop) <= set(shop.addresses()[:banned])
 
 
-def test_later_crawls_begin_on_a_good_exit_and_confirm_an_earlier_ban_when_they_rotate(shop):
+def test_later_crawls_begin_on_a_good_exit_and_confirm_an_earlier_ban_when_they_rotate(unused_pool, shop):
     """The first crawl meets the ban and moves on. The second one must start on an exit that is not refused.
 
     When its rotation brings it to the banned exit, the new refusals lead to the cooldown.
     """
     shop.ban_first()
-    with LeaseSession("six", max_leases=1) as session:
+    with LeaseSession(unused_pool, max_leases=1) as session:
         assert all(session.get(url).ok for url in pages(shop.http, 3))
     earlier = len(shop.visits)
-    with LeaseSession("six", max_leases=1, rotate=True) as session:
+    with LeaseSession(unused_pool, max_leases=1, rotate=True) as session:
 
         def crawl_on():
             assert all(session.get(url).ok for url in pages(shop.http, 10))

@@ -74,8 +74,8 @@ def test_a_crawl_that_has_logged_in_keeps_the_exit_of_its_post_and_holds_no_othe
 
 @pytest.mark.group("slow")
 @pytest.mark.parametrize("posts", [True, False])
-def test_a_crawl_with_a_cookie_keeps_its_exit_while_another_one_rotates(posts, shop):
-    with connect("six") as forwarder:
+def test_a_crawl_with_a_cookie_keeps_its_exit_while_another_one_rotates(posts, unused_pool, shop):
+    with connect(unused_pool) as forwarder:
         account = Crawl(forwarder, shop)
         anonymous = Crawl(forwarder, shop)
         login = account.log_in() if posts else account.load(setsCookie=True)["exit"]

@@ -205,7 +205,7 @@ def test_fetch_tells_a_refused_exit_from_a_forbidden_page(forwarder, shop):
     assert len(served) - served.count("/") == 20, "no page that has worked is requested again"
 
 
-def test_fetch_rotates_through_the_pool_while_an_account_keeps_its_exit(forwarder, shop):
+def test_fetch_rotates_through_the_pool_while_an_account_keeps_its_exit(unused_pool, shop):
     """A page's text names its exit, so the program ends only when the crawl has rotated through several."""
     shop.delay = 0.2
     text = """
@@ -217,8 +217,10 @@ def test_fetch_rotates_through_the_pool_while_an_account_keeps_its_exit(forwarde
                 exits.add(await (await page).text());
             }));
         }"""
-    run(forwarder, FETCH + text, site=shop.https)
+    with connect(unused_pool) as forwarder:
+        run(forwarder, FETCH + text, site=shop.https)
     assert len({visit.address for visit in requests_for(shop, "/account")}) == 1
+    assert DIRECT not in shop.addresses()
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
