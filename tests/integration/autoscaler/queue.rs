@@ -225,8 +225,11 @@ fn assert_all_pages_came_through_proxies(recipe: &Recipe, site: &Site, pages: us
     ];
     assert_eq!(recipe.redis(&count_lists), "0");
     let requests = site.requests.lock().clone();
-    let paths: BTreeSet<_> = requests.iter().map(|(path, _)| path).collect();
-    assert_eq!(paths.len(), pages, "{requests:?}");
+    let mut seen: BTreeSet<_> = requests.iter().map(|(line, _)| line.clone()).collect();
+    // After a refusal, a worker may test an exit with the front page.
+    seen.remove("GET / HTTP/1.1");
+    let wanted = (0..pages).map(|page| format!("GET /{page} HTTP/1.1"));
+    assert_eq!(seen, wanted.collect());
     let is_direct = |(_, client): &(String, IpAddr)| *client == Ipv4Addr::LOCALHOST;
     assert!(!requests.iter().any(is_direct), "{requests:?}");
 }
