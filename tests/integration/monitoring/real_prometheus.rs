@@ -192,6 +192,15 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
     an_abuse_report_is_answered(&env, &mut manual).await;
     a_site_bans_all_exits(&env, &prometheus, &mut manual, &show_demand).await;
     the_token_of_the_cloud_expires(&env, &cloud, &prometheus, &mut manual).await;
+    // tests/e2e/test_dead_servers.py runs the commands that replace the store's volume.
+    for beginning in [
+        "kubectl set env",
+        "kubectl delete pvc",
+        "helm upgrade",
+        "kubectl apply",
+    ] {
+        manual.take(beginning);
+    }
     manual.assert_empty();
 
     let about_servers = "ALERTS{alertname=~'.*Down|LeaseStoreFull|.*Certificate.*'}";
