@@ -21,12 +21,16 @@ use kube::api::DeleteParams;
 use relay::{Coverage, Relays, Scenario, Stage};
 use repeating_names::{DigitalOcean, Ec2, RepeatingNames};
 use serde_json::json;
+use tokio::sync::Mutex;
 
 use crate::support::fake_cloud::CloudInstance;
 use crate::support::{Environment, Operator, create, deleted, wait_until};
 
 /// Number of concurrent operators.
 const OPERATORS: usize = 8;
+
+/// The tests run one at a time, because the polls of all their operators would overload the API server.
+static TURN: Mutex<()> = Mutex::const_new(());
 
 /// One of the concurrent operators, with its own namespace, cloud and relays.
 struct CrashTest<C> {
@@ -288,6 +292,7 @@ fn plan_rounds(fault_sets: usize) -> Vec<Round> {
 
 /// Runs all stages with new proxies until an operator was killed at every call.
 async fn kill_at_every_call<C: Cloud>() -> Arc<Coverage> {
+    let _turn = TURN.lock().await;
     let coverage = Arc::<Coverage>::default();
     let namespaces = (1..=OPERATORS).map(|number| format!("{}-{number}", C::NAME));
     let starting = namespaces.map(|namespace| CrashTest::<C>::new(namespace, &coverage));

@@ -13,20 +13,23 @@ use mock_cloud::model::Labels;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Environment, create, kubectl, patch, pool_spec, program, provider_id, ready, repository,
-    wait_for, zone_and_id,
+    Environment, TIMEOUT, create, kubectl, patch, pool_spec, program, provider_id, ready,
+    repository, zone_and_id,
 };
 
 /// Waits until the pool has `size` members that work, and has recorded this number of ends.
 async fn settled(env: &Environment, size: usize, ends: usize) -> Vec<Proxy> {
-    wait_for(&format!("{size} members and {ends} ends"), async || {
+    let what = format!("{size} members and {ends} ends");
+    // A large pool needs hundreds of writes, and other tests share the API server.
+    let found = devcluster::wait_for(&what, TIMEOUT * 5, async || {
         let pool = env.pools().get("eu").await.unwrap();
         let members = env.proxies().list(&ListParams::default()).await.unwrap();
         let recorded = pool.history().map_or(0, |it| it.machines.len());
         let are_ready = members.iter().all(|it| ready(Some(it)).is_some());
-        (recorded == ends && members.items.len() == size && are_ready).then_some(members.items)
-    })
-    .await
+        let is_settled = recorded == ends && members.items.len() == size && are_ready;
+        Ok(is_settled.then_some(members.items))
+    });
+    found.await.unwrap()
 }
 
 fn bind_role(env: &Environment, role: &str, user: &str) {
