@@ -221,6 +221,7 @@ def test_fetch_rotates_through_the_pool_while_an_account_keeps_its_exit(unused_p
         run(forwarder, FETCH + text, site=shop.https)
     assert len({visit.address for visit in requests_for(shop, "/account")}) == 1
     assert DIRECT not in shop.addresses()
+    assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
