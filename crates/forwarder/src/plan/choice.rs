@@ -152,7 +152,7 @@ pub(super) fn choose_for_retry<'a>(
             id,
             lease,
             fitness: compute_fitness_for(route, lease, connection, now)?.max(at_best),
-            has_place: route.has_place(id, lease, connection),
+            has_place: route.has_place(id, lease, connection, now),
         })
     };
     let own = state
@@ -195,7 +195,7 @@ pub(super) fn choose_kept<'a>(
         id,
         lease,
         fitness,
-        has_place: route.has_place(id, lease, connection),
+        has_place: route.has_place(id, lease, connection, now),
     })
 }
 
@@ -325,14 +325,15 @@ pub(super) fn is_held_back(state: &State, route: &Route, now: Duration) -> bool 
     // Every healthy lease has to wait because of a limit on its own exit, and at least one has a queue of connections.
     route.is_paced
         && paces().all(|pace| now < pace.next_turn && !pace.is_shared_by_exits)
-        && (lacks_places(state, route) || paces().any(|pace| now + pace.interval < pace.next_turn))
+        && (lacks_places(state, route, now)
+            || paces().any(|pace| now + pace.interval < pace.next_turn))
 }
 
 /// Whether a turn that may use any lease of its route waits for a place. It is then in the queue of no lease.
-pub(super) fn lacks_places(state: &State, route: &Route) -> bool {
+pub(super) fn lacks_places(state: &State, route: &Route, now: Duration) -> bool {
     state.waiting_in(route.id).any(|waiting| {
         let connection = waiting.connection();
-        let is_full = |(id, lease)| !route.has_place(id, lease, connection);
+        let is_full = |(id, lease)| !route.has_place(id, lease, connection, now);
         route.kept_lease_for(connection).is_none() && state.leases_in(&route.leases).any(is_full)
     })
 }

@@ -18,6 +18,8 @@ use super::state::State;
 const PLACES: usize = 4;
 /// The places on a lease with a rate, which a slow response must not keep below that rate.
 const PLACES_WITH_RATE: usize = 8;
+/// The time after a pause in which a lease has one place, because the server may be about to learn a rate.
+const RECOVERY: Duration = Duration::from_secs(1);
 /// The time without a request after which a crawl that sends credentials is forgotten.
 const LOGIN_IDLE: Duration = Duration::from_mins(5);
 
@@ -101,7 +103,13 @@ impl Route {
     }
 
     /// Whether a lease has a free place for a connection. One without a crawl needs none.
-    pub(super) fn has_place(&self, id: LeaseId, lease: &Lease, connection: Connection<'_>) -> bool {
+    pub(super) fn has_place(
+        &self,
+        id: LeaseId,
+        lease: &Lease,
+        connection: Connection<'_>,
+        now: Duration,
+    ) -> bool {
         let Some(options) = connection.crawl else {
             return true;
         };
@@ -111,19 +119,18 @@ impl Route {
         };
         match options.requests_per_proxy {
             Some(places) => *taken < places,
-            None => self.has_session() || *taken < count_places(lease),
+            None => self.has_session() || *taken < count_places(lease, now),
         }
     }
 }
 
 /// Returns how many requests of one crawl a lease takes at a time, unless the user has chosen that.
-fn count_places(lease: &Lease) -> usize {
-    if !lease.is_working() {
-        1
-    } else if lease.pace.is_some_and(|pace| !pace.interval.is_zero()) {
-        PLACES_WITH_RATE
-    } else {
-        PLACES
+pub(super) fn count_places(lease: &Lease, now: Duration) -> usize {
+    match lease.pace {
+        _ if !lease.is_working() => 1,
+        Some(pace) if !pace.interval.is_zero() => PLACES_WITH_RATE,
+        Some(pace) if now < pace.stopped_until + RECOVERY => 1,
+        Some(_) | None => PLACES,
     }
 }
 

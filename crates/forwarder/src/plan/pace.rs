@@ -75,13 +75,17 @@ impl State {
         route: RouteId,
         id: LeaseId,
         connection: Connection<'_>,
+        now: Duration,
     ) {
         let Some((route, (_, lease))) = self.routes.get(&route).zip(self.leases.get_mut(&id))
         else {
             return;
         };
         // Under a pace, more places would only make the queue of the lease longer.
-        if lease.is_working() && lease.pace.is_none() && !route.has_place(id, lease, connection) {
+        if lease.is_working()
+            && lease.pace.is_none()
+            && !route.has_place(id, lease, connection, now)
+        {
             lease.waited_for.get_or_insert(Bottleneck::RequestsPerProxy);
         }
     }

@@ -181,7 +181,7 @@ fn needs_fresh_exits(state: &State, route: &Route, now: Duration) -> bool {
     let mut own_paces = leases()
         .filter_map(|lease| lease.pace)
         .filter(|pace| !pace.is_shared_by_exits);
-    let has_common_queue = route.is_paced && lacks_places(state, route);
+    let has_common_queue = route.is_paced && lacks_places(state, route, now);
     own_paces.any(|pace| {
         let has_queue = has_common_queue || now + pace.interval < pace.next_turn;
         has_queue || will_soon_wait

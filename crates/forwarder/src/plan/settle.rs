@@ -198,7 +198,7 @@ impl State {
         let lease = choose_for_retry(self, self.routes.get(&route)?, wanted, now)?.id;
         let waiting = self.waiting.remove(&(route, id))?;
         let admission = self.admit(route, lease, waiting.connection(), now)?;
-        self.note_wait_for_place(route, lease, waiting.connection());
+        self.note_wait_for_place(route, lease, waiting.connection(), now);
         Some(Effect::Serve(id, admission))
     }
 

@@ -27,6 +27,7 @@ use rand::RngExt;
 use self::server::{Lease, Server};
 use self::world::{Habit, World, pool, settings};
 use super::choice::choose_for_retry;
+use super::crawl::count_places;
 use super::line::MAX_UNDER_WAY;
 use super::request::Connection;
 use super::request::Step;
@@ -539,6 +540,24 @@ fn connections_avoid_an_exit_that_pauses() {
         assert_eq!(count_exits(&world.clients[0].exits), exits);
     }
     world.finish();
+}
+
+#[test]
+fn an_exit_takes_one_request_at_a_time_for_a_second_after_its_pause() {
+    let mut world = paced_crawl(RateFor::EachExit);
+    let (_, lease) = world.forwarders[0]
+        .state
+        .leases
+        .values_mut()
+        .next()
+        .unwrap();
+    lease.has_worked = true;
+    lease.pace = Some(Outlook {
+        stopped_until: world.now,
+        ..Outlook::default()
+    });
+    let places = [999, 1000].map(|ms| count_places(lease, world.now + Duration::from_millis(ms)));
+    assert_eq!(places, [1, 4]);
 }
 
 /// Two of ten leases must wait a second after a refusal, and the others are free now. A retry prefers the waiting
