@@ -51,13 +51,13 @@ impl Certificates {
             params.use_authority_key_identifier_extension = true;
             Ok::<_, rcgen::Error>(params)
         };
-        let authority_key = KeyPair::generate()?;
+        let authority_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut authority = build_params("lease-apiserver CA", Vec::new())?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let authority_certificate = authority.self_signed(&authority_key)?.pem();
 
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut serving = build_params(host_name, vec![host_name.to_owned()])?;
         serving.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         serving.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

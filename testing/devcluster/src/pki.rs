@@ -71,7 +71,7 @@ impl Authority {
             KeyUsagePurpose::CrlSign,
             KeyUsagePurpose::DigitalSignature,
         ];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let pem = params.self_signed(&key)?.pem();
         Ok(Self {
             issuer: Issuer::new(params, key),
@@ -111,7 +111,7 @@ impl Authority {
     pub fn client(&self, user: &str, groups: &[&str]) -> Result<CertPair> {
         let mut params = params(user, Vec::new())?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let cert = params.signed_by(&key, &self.issuer)?;
         let cert = match groups {
             [] => cert.pem(),
@@ -132,7 +132,7 @@ impl Authority {
             names.iter().map(|&name| name.to_owned()).collect(),
         )?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let cert = params.signed_by(&key, &self.issuer)?.pem();
         Ok(CertPair {
             cert,
@@ -171,7 +171,7 @@ pub(crate) fn service_account_key(folder: &Path) -> Result<CertFiles> {
         key: folder.join("sa.key"),
     };
     if !(files.cert.is_file() && files.key.is_file()) {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         write_file(&files.key, &key.serialize_pem())?;
         write_file(&files.cert, &key.public_key_pem())?;
     }

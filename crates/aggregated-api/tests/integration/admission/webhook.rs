@@ -41,7 +41,7 @@ fn self_signed(name: &str, expiry_year: i32) -> (CertPair, String) {
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let cert = params.self_signed(&key).unwrap().pem();
     (
         CertPair {
@@ -62,8 +62,8 @@ fn marked_as_ca() -> (CertPair, String) {
             .push(rcgen::DnType::CommonName, name);
         params
     };
-    let ca_key = rcgen::KeyPair::generate().unwrap();
-    let key = rcgen::KeyPair::generate().unwrap();
+    let ca_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let ca = rcgen::CertifiedIssuer::self_signed(params("ca.example"), ca_key).unwrap();
     let cert = params("127.0.0.1").signed_by(&key, &ca).unwrap().pem();
     let key = key.serialize_pem();
