@@ -804,7 +804,7 @@ def test_the_end_of_a_machine_is_shown_with_its_cause(page: Page, url: str, owne
 LONG_ZONE = """
 const zone = "northamerica-northeast2-with-a-local-zone-in-a-distant-city-a";
 for (const pool of data.pools ?? []) pool.members.zones = {[`provider/${zone} (a-large-machine-type)`]: 3};
-for (const proxy of data.proxies ?? []) proxy.machine.zone = zone;
+for (const { machine } of data.proxies ?? []) if (machine) machine.zone = zone;
 """
 
 
