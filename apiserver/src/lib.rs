@@ -24,6 +24,7 @@ pub mod metrics;
 pub mod namespaces;
 pub mod objects;
 pub mod past_bindings;
+pub mod program;
 pub mod proxy_traffic;
 pub mod replication;
 pub mod resources;
