@@ -18,7 +18,7 @@ use super::state::State;
 const PLACES: usize = 4;
 /// The places on a lease with a rate, which a slow response must not keep below that rate.
 const PLACES_WITH_RATE: usize = 8;
-/// The time after a pause in which a lease has one place, because the server may be about to learn a rate.
+/// After a pause for a rate limit, a lease sends one request at a time for this long, while the server learns the rate.
 const RECOVERY: Duration = Duration::from_secs(1);
 /// The time without a request after which a crawl that sends credentials is forgotten.
 const LOGIN_IDLE: Duration = Duration::from_mins(5);
