@@ -324,7 +324,7 @@ impl Signals {
     }
 }
 
-/// Returns a token that is cancelled by SIGTERM and SIGINT, for programs without a [`Supervisor`].
+/// Returns a token that is cancelled by SIGTERM and SIGINT.
 ///
 /// # Errors
 /// Signals cannot be received.
