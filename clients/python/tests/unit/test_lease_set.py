@@ -6,7 +6,9 @@ one site so that another site can get its proxy.
 """
 
 import asyncio
+import gc
 import traceback
+import weakref
 from dataclasses import replace
 from time import monotonic
 
@@ -143,6 +145,23 @@ def test_idle_leases_are_released(monkeypatch):
         async with asyncio.timeout(20):
             while len(leases._api.free) < 3:
                 await asyncio.sleep(0.01)
+
+    monkeypatch.setattr(slots, "IDLE_SECONDS", 0)
+    run(crawl, FakeApi())
+
+
+def test_a_site_without_leases_is_freed(monkeypatch):
+    async def visit(leases):
+        ticket = await take(leases)
+        leases.finish(ticket)
+        return weakref.ref(use_of(ticket).site)
+
+    async def crawl(leases):
+        site = await visit(leases)
+        async with asyncio.timeout(20):
+            while site() is not None:
+                await asyncio.sleep(0.3)
+                gc.collect()
 
     monkeypatch.setattr(slots, "IDLE_SECONDS", 0)
     run(crawl, FakeApi())

@@ -16,7 +16,7 @@ from .._lease.holding import Holding
 from .._lease.wanted import Source
 from ..errors import ApiError, LeaseError, NoProxyAvailable
 from .member import Member
-from .sharing import Held
+from .sharing import Held, SitesByDomain
 from .site import Site
 from .slots import Slots
 
@@ -35,6 +35,7 @@ class Leasing:
         self._explaining: dict[Site, asyncio.Task[Any]] = {}
         #: The releases and replacements that the server has not confirmed. Each of them still takes a slot.
         self.unconfirmed: set[asyncio.Future[Any]] = set()
+        self.by_domain = SitesByDomain()
         #: The pools that have granted a lease.
         self._working_pools: set[Source] = set()
 
@@ -50,11 +51,10 @@ class Leasing:
         self.cancel_create(site)
         other = held.member
         other.holding.join(self._on_change, site.wanted.target)
-        self._slots.note_grant(site)
         if other.pacer is not None:
             # A lease keeps separate rates for only a few hosts, so the lender reserves one of those places now.
             other.pacer.turns.of(other.paced_host(None))
-        member = site.add_lease(other.holding)
+        member = self._grant(site, other.holding)
         member.visit.note_offer(monotonic() if held.is_kept else other.visit.offered_at)
         self._on_change()
 
@@ -75,11 +75,15 @@ class Leasing:
             site.supply.pause()
         else:
             self._working_pools.add(site.wanted.source)
-            self._slots.note_grant(site)
-            site.add_lease(holding)
+            self._grant(site, holding)
         self._creating.pop(site, None)
         site.supply.expect(None)
         self._on_change()
+
+    def _grant(self, site: Site, holding: Holding) -> Member:
+        self._slots.note_grant(site)
+        self.by_domain.add(site, holding)
+        return site.add_lease(holding)
 
     # --- Releases ------------------------------------------------------------------------------
 
@@ -106,6 +110,7 @@ class Leasing:
         self.cancel_create(site)
         self.expire_explanation(site)
         self.release(site.supply.remove(site.supply.members))
+        self.by_domain.remove(site)
 
     def track(self, task: asyncio.Future[Any] | None) -> None:
         """Counts a release or a replacement as unconfirmed until this task ends, which frees its slot."""

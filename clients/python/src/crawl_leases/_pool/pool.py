@@ -98,9 +98,10 @@ class Pool:
         self._leasing = Leasing(api, self._slots, self._update_soon)
         self.reports = Reports(self._sites, self._leasing, self._slots)
         self.feedback = Feedback(self._lock)
-        #: Whether a request may be in a queue. `_enqueue` sets it, and only `_update` clears it. While it is set, the
+        self._other_hosts = Lenders(self._leasing.by_domain.of, self._domains)
+        #: The sites whose requests may wait. `_enqueue` adds one, and only `_update` removes it. Until then, the
         #: crawler's threads leave their tickets to the background loop, so that no request overtakes a waiting one.
-        self._has_waiters = False
+        self._waiting: dict[Site, None] = {}
         self._ticker: asyncio.Task[Any] | None = None
         #: The next update. It is due at once, or at the next turn for which a request waits.
         self._next_update: asyncio.Handle | None = None
@@ -128,7 +129,7 @@ class Pool:
         waiter = Waiter(tried, gives_up, host, can_retry, posts_login)
         with self._lock:
             use = None
-            may_skip_queue = tried is None and not (self._has_waiters or posts_login)
+            may_skip_queue = tried is None and not (self._waiting or posts_login)
             if may_skip_queue and (site := self._sites.get(wanted)):
                 use = site.serve_at_once(host)
         if use is None:
@@ -161,7 +162,7 @@ class Pool:
         use = use_of(ticket)
         if result == "OK" and not ends_retries:
             with self._lock:
-                if not self._has_waiters and use.member.is_unthrottled_and_healthy:
+                if not self._waiting and use.member.is_unthrottled_and_healthy:
                     use.member.end_request()
                     use.member.free_place()
                     self.reports.count_success_later(use)
@@ -226,7 +227,7 @@ class Pool:
             return
         if (site := self._sites.get(wanted)) is None:
             site = self._sites[wanted] = self._new_site(wanted)
-        self._has_waiters = True
+        self._waiting[site] = None
         if waiter.posts_login:
             site.spread.login.note_post_with_login()
         site.queue.add(waiter)
@@ -307,13 +308,13 @@ class Pool:
         self._cancel_update()
         with self._lock:
             self.reports.flush()
-            waiting = [site for site in self._sites.values() if site.queue.waiters]
+            waiting = [site for site in self._waiting if site.queue.waiters]
             if len(waiting) > MANY_WAITING:
                 self._no_update_before = monotonic() + BUSY_UPDATE_SECONDS
             wake_at = self._update_sites(waiting)
             if needy := [site for site in waiting if site.needs_slot]:
                 self._release_idle(needy)
-            self._has_waiters = any(site.queue.waiters for site in waiting)
+            self._waiting = {site: None for site in waiting if site.queue.waiters}
         if self._next_update is None and wake_at < math.inf:
             self._next_update = asyncio.get_running_loop().call_at(wake_at, self._update)
 
@@ -329,6 +330,7 @@ class Pool:
                 for site in sites:
                     if site.is_unused:
                         del self._sites[site.wanted]
+                        self._leasing.by_domain.remove(site)
                 self._release_idle(needy=[])
             self._slots.forget_old_records()
             if monotonic() > logged_at + LOG_SECONDS:
@@ -342,11 +344,10 @@ class Pool:
         """Tells the log why sites wait. Those that only wait for the crawler's other sites are reported together."""
         line = []
         borrowers = {}
-        lenders = self._lenders()
         for site in self._sites.values():
             if site.wanted.is_for_test:
                 continue  # No page waits for the exits of a comparison.
-            if may_wait_for_domain(site, now) and (domain := lenders.domain_of(site)):
+            if may_wait_for_domain(site, now) and (domain := self._other_hosts.domain_of(site)):
                 borrowers[site] = domain
             elif self._slots.is_in_moving_line(site):
                 line.append(site)
@@ -374,13 +375,11 @@ class Pool:
 
     def _get_leases(self, wanting: list[Site]) -> None:
         """Gets each site another lease: one that this process has already, or else a new one if there is a slot."""
-        other_hosts = self._lenders()
-        other_adapters = Lenders(self._sites_of_other_pools(), self._domains)
         longest_wait_first = sorted(wanting, key=lambda site: site.queue.last_progress)
         for site in longest_wait_first:
-            if self._try_to_borrow(site, other_hosts) or self._try_to_share(site, other_adapters):
+            if self._try_to_borrow(site) or self._try_to_share(site):
                 wanting.remove(site)
-        for site in self._slots.admit(wanting, len(self._leasing.unconfirmed), other_hosts):
+        for site in self._slots.admit(wanting, len(self._leasing.unconfirmed), self._other_hosts):
             self._leasing.create(site)
 
     def _carry_out(self, site: Site, plan: Plan) -> None:
@@ -394,10 +393,10 @@ class Pool:
         if site.supply.is_pending and self._needs_explanation(site):
             self._leasing.explain(site)
 
-    def _try_to_borrow(self, site: Site, lenders: Lenders) -> bool:
+    def _try_to_borrow(self, site: Site) -> bool:
         """Lets the site use a lease of another host of its domain. Returns whether there was one."""
         self._domains.learn(site)
-        held = lenders.find_loan(site)
+        held = self._other_hosts.find_loan(site)
         if held is None:
             return False
         self._leasing.join(site, held)
@@ -406,25 +405,30 @@ class Pool:
             self._leasing.release(held.site.supply.remove([held.member]))
         return True
 
-    def _try_to_share(self, site: Site, lenders: Lenders) -> bool:
+    def _try_to_share(self, site: Site) -> bool:
         """Lets a site that the server has denied use a lease of another adapter. Returns whether there was one."""
         is_denied = (site.supply.is_pending or site.supply.awaits_release) and not site.supply.ready
         if not is_denied:
             return False
-        held = lenders.find_share(site)
+        held = Lenders(self._sites_of_other_pools_for, self._domains).find_share(site)
         if held is None:
             return False
         self._leasing.join(site, held)
         return True
 
-    def _lenders(self) -> Lenders:
-        return Lenders(self._sites.values(), self._domains)
-
-    def _sites_of_other_pools(self) -> Iterator[Site]:
-        """Yields the sites of the other pools that have the same process and identity."""
+    def _other_pools(self) -> Iterator["Pool"]:
+        """Yields the other pools that have the same process and identity."""
         for reference in _open.keyrefs():
             if (pool := reference()) and pool is not self and pool._api is self._api:
-                yield from pool._sites.values()
+                yield pool
+
+    def _sites_of_other_pools(self) -> Iterator[Site]:
+        for pool in self._other_pools():
+            yield from pool._sites.values()
+
+    def _sites_of_other_pools_for(self, domain: str) -> Iterator[Site]:
+        for pool in self._other_pools():
+            yield from pool._leasing.by_domain.of(domain)
 
     def _forecast(self, site: Site, tried: Tried) -> Outlook:
         return self._slots.forecast(site, tried, is_api_down=self._api.outage is not None)
@@ -439,7 +443,7 @@ class Pool:
     def _release_idle(self, needy: list[Site]) -> None:
         if self._api.outage:
             return  # No site could get the slot, and the lease's own site could not get it back.
-        for site, member in self._slots.find_idle(needy, self._lenders(), self._sites_of_other_pools()):
+        for site, member in self._slots.find_idle(needy, self._other_hosts, self._sites_of_other_pools()):
             self._leasing.release(site.supply.remove([member]))
 
 

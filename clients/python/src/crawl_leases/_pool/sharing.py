@@ -8,10 +8,9 @@ This runs in the background loop, except for `joins_other_login`.
 """
 
 import math
-from collections import OrderedDict, defaultdict
-from collections.abc import Iterable, Iterator
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from functools import cached_property
 from time import monotonic
 from typing import NamedTuple
 from weakref import WeakKeyDictionary, ref
@@ -63,11 +62,34 @@ class Domains:
         return self._domains.get(site.wanted)
 
 
-class Lenders:
-    """The leases of some sites, for the time of one update."""
+class SitesByDomain:
+    """The sites of a pool that have had a lease, by its domain. A broad crawl has too many sites to search them."""
 
-    def __init__(self, sites: Iterable[Site], domains: Domains) -> None:
-        self._sites = sites
+    def __init__(self) -> None:
+        #: The inner dictionaries are sets that keep their order.
+        self._sites: dict[str, dict[Site, None]] = {}
+
+    def add(self, site: Site, holding: Holding) -> None:
+        # The server may spell the name of a host differently.
+        name = holding.domain if holding.domain in site.possible_domains else site.possible_domains[0]
+        self._sites.setdefault(name, {})[site] = None
+
+    def remove(self, site: Site) -> None:
+        for name in self._sites.keys() & site.possible_domains:
+            self._sites[name].pop(site, None)
+            if not self._sites[name]:
+                del self._sites[name]
+
+    def of(self, domain: str) -> Iterable[Site]:
+        return self._sites.get(domain, ())
+
+
+class Lenders:
+    """The leases of some sites."""
+
+    def __init__(self, sites_of: Callable[[str], Iterable[Site]], domains: Domains) -> None:
+        """`sites_of` returns the sites that may have a lease for a domain."""
+        self._sites_of = sites_of
         self._domains = domains
 
     def of(self, needy: Site) -> list[Held]:
@@ -83,9 +105,9 @@ class Lenders:
 
     def _candidates(self, needy: Site) -> Iterator[Held]:
         for name in needy.possible_domains:
-            for held in self._by_domain.get(name, ()):
-                if self.could_serve(held, needy):
-                    yield held
+            for site in self._sites_of(name):
+                leases = (Held(site, member) for member in site.supply.members)
+                yield from (held for held in leases if self.could_serve(held, needy))
 
     def could_serve(self, held: Held, needy: Site) -> bool:
         """Whether this lease has the settings that the needy site wants, and its proxy may be used for that host."""
@@ -134,17 +156,6 @@ class Lenders:
             # Until the server has named the site's domain, only a lease of the same host will do.
             shareable = [it for it in shareable if it.site.wanted == needy.wanted]
         return _best(shareable, needy)
-
-    @cached_property
-    def _by_domain(self) -> dict[str, list[Held]]:
-        found = defaultdict(list)
-        for site in self._sites:
-            for member in site.supply.members:
-                # The server may spell the name of a host differently.
-                domain = member.holding.domain
-                key = domain if domain in site.possible_domains else site.possible_domains[0]
-                found[key].append(Held(site, member))
-        return found
 
 
 def joins_other_login(ticket: Ticket, pool: object) -> bool:

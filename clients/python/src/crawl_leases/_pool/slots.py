@@ -189,8 +189,10 @@ class Slots:
 
     def _count_free(self, scope: Scope, lenders: Lenders, now: float) -> float:
         """Updates the record of a scope, and returns its free slots. They are infinite unless it counts as full."""
-        sites = list(filter(scope.includes, self._sites))
         record = self._full.get(scope, Full())
+        if now > record.until and not _denied_by(scope, self._sites, lenders):
+            return math.inf  # A broad crawl saves the time to count its leases.
+        sites = list(filter(scope.includes, self._sites))
         held = sum(len(site.supply.ready) for site in sites)
         until = record.until
         quota = record.quota
@@ -336,10 +338,10 @@ def _claim_slot(without_exit: list[Site], holder: Site, download: Member, now: f
     return False
 
 
-def _denied_by(scope: Scope, sites: list[Site], lenders: Lenders) -> list[Supply]:
+def _denied_by(scope: Scope, sites: Iterable[Site], lenders: Lenders) -> list[Supply]:
     """Returns the supplies of the sites that ask in vain for their first lease, perhaps because this scope is full."""
-    asking = (it for it in sites if it.supply.is_asking and not it.supply.members and it.needs_slot)
-    return [it.supply for it in asking if _crowded_domain(it, lenders) == scope.domain]
+    asking = (it for it in sites if not it.supply.members and it.supply.is_asking and it.needs_slot)
+    return [it.supply for it in asking if scope.includes(it) and _crowded_domain(it, lenders) == scope.domain]
 
 
 def _crowded_domain(denied: Site, lenders: Lenders) -> str | None:
