@@ -4,9 +4,11 @@ The text "hunter2" stands for a secret in a response, which no error or repr may
 """
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
+from crawl_leases._kube.api import MAX_DELETES, Api
 from crawl_leases._kube.cluster import Cluster, Credentials
 from crawl_leases._kube.http import Http, Response
 
@@ -53,3 +55,26 @@ def test_not_modified_has_no_body() -> None:
 def test_the_names_of_headers_ignore_case() -> None:
     response = asyncio.run(receive(b"HTTP/1.1 429 \r\nretry-after:7 \r\nCONTENT-LENGTH: 2\r\n\r\nno more"))
     assert (response.headers["Retry-After"], response.body) == ("7", b"no")
+
+
+def test_a_burst_of_deletes_reuses_its_connections() -> None:
+    deletes_by_connection = []
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        deletes = []
+        deletes_by_connection.append(deletes)
+        with suppress(EOFError, asyncio.CancelledError):
+            while True:
+                deletes.append(await reader.readuntil(b"\r\n\r\n"))
+                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")
+        writer.close()
+
+    async def delete_many() -> None:
+        server = await asyncio.start_server(respond, "127.0.0.1", 0, backlog=200)
+        api = Api(Cluster(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", "default", Credentials()))
+        await asyncio.gather(*(api.delete(f"lease-{number}") for number in range(200)))
+        server.close()
+
+    asyncio.run(delete_many())
+    assert sum(map(len, deletes_by_connection)) == 200
+    assert len(deletes_by_connection) <= MAX_DELETES

@@ -35,6 +35,8 @@ REQUEST_TIMEOUT = 30
 #: A batch gets less time, because the next one waits for it.
 BATCH_TIMEOUT = 12
 MAX_BATCH_ITEMS = 256
+#: The deletes that are under way at a time. Each needs a connection, whose handshake takes longer than many deletes.
+MAX_DELETES = 32
 #: A role, a policy or a gateway that allows no batch answers with one of these status codes.
 NO_BATCHES = frozenset({400, 403, 404, 405, 422})
 #: The seconds after such a refusal before a batch is tried again.
@@ -115,6 +117,7 @@ class Api:
         self.availability = Availability()
         self._last_outage = -math.inf
         self._no_batches_until = -math.inf
+        self._deletes = asyncio.Semaphore(MAX_DELETES)
         #: Until then, an overloaded API server wants no request.
         self.not_before = -math.inf
         self._leftovers = Leftovers(self._http, self._path, cluster.credentials)
@@ -204,7 +207,8 @@ class Api:
 
     async def delete(self, name: str, patience: float = PATIENCE) -> None:
         try:
-            await self._call("DELETE", f"/{name}", None, patience)
+            async with self._deletes:
+                await self._call("DELETE", f"/{name}", None, patience)
         except ApiError as error:
             if not is_object_missing(error):
                 raise
