@@ -4,6 +4,10 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+/// The memory allocator. In a large pool, glibc's keeps much of the memory that is freed between long-lived objects.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[tokio::main]
 async fn main() -> ExitCode {
     match Box::pin(proxy_operator::app::run(proxy_operator::args::Args::parse())).await {

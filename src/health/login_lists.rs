@@ -43,7 +43,7 @@ fn end_of_round(now: Duration) -> Duration {
 
 /// One machine, and what has been sent to it.
 struct Machine {
-    proxy: MonitoredProxy,
+    proxy: Arc<MonitoredProxy>,
     settings: LoginSettings,
     /// The last key that the machine has accepted, or else the first one that the task was given.
     accepted_key: SigningKey,
@@ -79,7 +79,7 @@ impl ProbeLoops {
     /// Keeps the list of one machine up to date, until `signals` say that the machine no longer belongs to the proxy.
     pub(super) async fn send_lists(
         self: Arc<Self>,
-        proxy: MonitoredProxy,
+        proxy: Arc<MonitoredProxy>,
         signals: Arc<ListSignals>,
     ) {
         let Some(settings) = proxy.logins.clone() else {

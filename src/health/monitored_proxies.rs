@@ -57,7 +57,7 @@ pub(super) struct MonitoredProxies {
     /// The UIDs of the new proxies for which the engine has yet to start a probe loop.
     without_probe_loop: Mutex<Vec<(String, ProbeLoopSignals)>>,
     /// The machines that need a task for their lists of logins, each with the signals of that task.
-    without_list_task: Mutex<Vec<(MonitoredProxy, Arc<ListSignals>)>>,
+    without_list_task: Mutex<Vec<(Arc<MonitoredProxy>, Arc<ListSignals>)>>,
     changes: mpsc::Sender<ObjectRef<Proxy>>,
     pub(super) metrics: Metrics,
     /// Wakes the engine when `without_probe_loop` or `without_list_task` has a new element.
@@ -73,7 +73,7 @@ pub(super) struct ProbeLoopSignals {
 
 /// What a probe loop needs to probe its proxy once.
 pub(super) struct NextProbe {
-    pub(super) proxy: MonitoredProxy,
+    pub(super) proxy: Arc<MonitoredProxy>,
     pub(super) revision: u64,
     /// How many probes came before, to take turns among several URLs.
     pub(super) index: usize,
@@ -152,7 +152,7 @@ impl MonitoredProxies {
         let index = entry.probes_started;
         entry.probes_started = index.wrapping_add(1);
         Some(NextProbe {
-            proxy: entry.proxy.clone(),
+            proxy: Arc::clone(&entry.proxy),
             revision: entry.revision,
             index,
         })

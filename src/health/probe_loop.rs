@@ -173,7 +173,7 @@ impl ProbeLoops {
         };
         let proxy = MonitoredProxy {
             credentials,
-            ..proxy
+            ..Arc::unwrap_or_clone(proxy)
         };
         match self.choose_url(&proxy.health_check, index) {
             Ok(url) => Box::pin(self.prober.probe(&proxy, &url, Traffic::default()))
@@ -188,7 +188,7 @@ impl ProbeLoops {
         let counts_as_healthy = true;
         let _slot = self.slots.acquire(counts_as_healthy).await;
         let known = self.proxies.start_probe(&proxy.uid);
-        let proxy = known.map_or(proxy, |next| next.proxy);
+        let proxy = known.map_or_else(|| Arc::new(proxy), |next| next.proxy);
         let result = match self.choose_url(&proxy.health_check, 0) {
             Ok(url) => Box::pin(self.prober.probe(&proxy, &url, Traffic::default())).await,
             Err(failure) => Err(failure),

@@ -4,6 +4,7 @@
 //! that the Proxy controller reads. They differ until the change has been announced to the controller. Times of the type
 //! `Duration` are monotonic.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -19,7 +20,8 @@ use crate::health::types::{HealthVerdict, MonitoredProxy};
 
 /// The state of one proxy.
 pub(super) struct Entry {
-    pub(super) proxy: MonitoredProxy,
+    /// The probes and the task for the lists share it.
+    pub(super) proxy: Arc<MonitoredProxy>,
     pub(super) pool: Option<String>,
     pub(super) history: ProbeHistory,
     /// Whether successful traffic of clients may outweigh the failed probes.
@@ -68,7 +70,7 @@ impl Entry {
             signals: ProbeLoopSignals::default(),
             list_task: None,
             metrics,
-            proxy,
+            proxy: Arc::new(proxy),
         }
     }
 
@@ -87,11 +89,12 @@ impl Entry {
         let affects_probes = has_new_route || has_new_login || has_new_check;
         if !affects_probes {
             // The revision stays, so a running probe still counts. Copy the settings that may have changed nevertheless.
-            self.proxy.logins = proxy.logins;
-            self.proxy.credentials_secret = proxy.credentials_secret;
-            self.proxy.first_success_timeout = proxy.first_success_timeout;
-            self.proxy.start_period = proxy.start_period;
-            self.proxy.report_override_limit = proxy.report_override_limit;
+            let present = Arc::make_mut(&mut self.proxy);
+            present.logins = proxy.logins;
+            present.credentials_secret = proxy.credentials_secret;
+            present.first_success_timeout = proxy.first_success_timeout;
+            present.start_period = proxy.start_period;
+            present.report_override_limit = proxy.report_override_limit;
             return;
         }
         if has_new_route {
@@ -109,10 +112,10 @@ impl Entry {
     /// Begins a new revision with these settings, and wakes the probe loop.
     fn restart_probes(&mut self, proxy: MonitoredProxy) {
         self.report_override = ReportOverride::default();
-        self.proxy = MonitoredProxy {
+        self.proxy = Arc::new(MonitoredProxy {
             initial_verdict: None,
             ..proxy
-        };
+        });
         self.revision += 1;
         self.probes_started = 0;
         self.skips_until = None;

@@ -46,7 +46,7 @@ impl MonitoredProxies {
         }
         let signals = Arc::<ListSignals>::default();
         entry.list_task = Some(ListTask(Arc::clone(&signals)));
-        let task = (entry.proxy.clone(), signals);
+        let task = (Arc::clone(&entry.proxy), signals);
         self.without_list_task.lock().push(task);
         self.added.notify_one();
     }
@@ -54,7 +54,7 @@ impl MonitoredProxies {
     /// The machines that need a task for their lists. Each is returned once.
     pub(in crate::health) fn take_without_list_task(
         &self,
-    ) -> Vec<(MonitoredProxy, Arc<ListSignals>)> {
+    ) -> Vec<(Arc<MonitoredProxy>, Arc<ListSignals>)> {
         std::mem::take(&mut *self.without_list_task.lock())
     }
 
@@ -102,10 +102,10 @@ impl MonitoredProxies {
     pub(in crate::health) fn with_same_machine(
         &self,
         earlier: &MonitoredProxy,
-    ) -> Option<MonitoredProxy> {
+    ) -> Option<Arc<MonitoredProxy>> {
         let entries = self.entries.lock();
         let present = &entries.get(&earlier.uid)?.proxy;
-        (present.endpoint == earlier.endpoint).then(|| present.clone())
+        (present.endpoint == earlier.endpoint).then(|| Arc::clone(present))
     }
 
     /// Puts into the latest verdict why the machine's list is outdated, or with `None` that it is not. A late call
