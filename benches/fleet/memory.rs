@@ -7,8 +7,9 @@ use anyhow::{Result, ensure};
 use bench_support::table::{Goal, Row};
 use bench_support::{machine, process};
 use crawl_api::lease::ProxyLease;
+use futures::{StreamExt as _, TryStreamExt as _};
 use http::HeaderMap;
-use kube::api::{DeleteParams, ListMeta, ListParams, PostParams};
+use kube::api::{DeleteParams, ListMeta, ListParams, PostParams, WatchParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
@@ -92,13 +93,12 @@ impl Bench<'_> {
         let running = process::peak_mib(self.env.lease_apiserver().pid())?;
         self.measure_time_of_restart().await?;
 
-        let mut latest = ListMeta::default();
-        self.wait_until("lease-apiserver to write no more", async || {
+        self.wait_until("lease-apiserver to write no more leases", async || {
             self.env.clock.sleep(QUIET_PERIOD).await;
-            let earlier = std::mem::replace(&mut latest, self.list_first_lease().await?);
-            Ok(earlier.resource_version == latest.resource_version)
+            self.leases_rest().await
         })
         .await?;
+        let latest = self.list_first_lease().await?;
         ensure!(
             latest.remaining_item_count == before.remaining_item_count,
             "the restart has changed the number of leases"
@@ -146,6 +146,18 @@ impl Bench<'_> {
             leases.delete(&name, &DeleteParams::default()).await?;
         }
         Ok(())
+    }
+
+    /// Whether no lease changes for [`QUIET_PERIOD`]. The store's revision does not tell that, because each new latency
+    /// of a proxy raises it too.
+    async fn leases_rest(&self) -> Result<bool> {
+        let leases = Api::<ProxyLease>::namespaced(self.env.client.clone(), NAMESPACE);
+        let revision = self.list_first_lease().await?.resource_version;
+        let params = WatchParams::default()
+            .timeout(u32::try_from(QUIET_PERIOD.as_secs())?)
+            .disable_bookmarks();
+        let changes = leases.watch(&params, &revision.unwrap_or_default()).await?;
+        Ok(changes.boxed().try_next().await?.is_none())
     }
 
     /// Lists one lease. The metadata of the list has the store's revision, and `remainingItemCount` counts the other leases.
