@@ -111,6 +111,7 @@ fi
 for bench in "${of_image[@]}"; do
     selection=("$bench")
     [ "$bench" != lists ] || selection=(creates -- --lists)
+    [ "$bench" != forwarder ] || ./hack/proxy-servers.sh squid tinyproxy
     "$step" "Benchmark $bench" cargo bench "${flags[@]}" --profile dev --bench "${selection[@]}"
 done
 [ "${#in_rust[@]}" -gt 0 ] || exit 0
