@@ -150,6 +150,10 @@ impl Bench<'_> {
 
     /// Whether no lease changes for [`QUIET_PERIOD`]. The store's revision does not tell that, because each new latency
     /// of a proxy raises it too.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "an unreadable lease should fail the benchmark"
+    )]
     async fn leases_rest(&self) -> Result<bool> {
         let leases = Api::<ProxyLease>::namespaced(self.env.client.clone(), NAMESPACE);
         let revision = self.list_first_lease().await?.resource_version;
