@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::{BoxStream, select_all};
 use futures::{Stream, StreamExt};
@@ -29,6 +30,9 @@ use super::webhook::Webhook;
 
 /// The number of objects in a page of a list. Policies can be large, and most are dropped at once.
 const PAGE_SIZE: u32 = 100;
+/// The time after which a kind that the cluster does not serve is asked for again. Most clusters lack a version of the
+/// mutating policies, and kube repeats a failed list about every second.
+const UNSERVED_PAUSE: Duration = Duration::from_mins(1);
 
 /// The policies and webhooks that check requests, in the order of their names.
 #[derive(Default)]
@@ -212,10 +216,14 @@ where
         current: None,
         listing: BTreeMap::new(),
         is_failing: false,
+        is_unserved: false,
     };
     let updates = futures::stream::unfold(
         (events.boxed(), state),
         |(mut events, mut state)| async move {
+            if std::mem::take(&mut state.is_unserved) {
+                tokio::time::sleep(UNSERVED_PAUSE).await;
+            }
             loop {
                 let event = events.next().await?;
                 if let Some(listed) = state.handle(event).await {
@@ -246,6 +254,8 @@ struct KindState<K> {
     listing: ByName,
     /// Whether the current failure of the watch has been logged.
     is_failing: bool,
+    /// Whether the last list has shown that the cluster does not serve the kind.
+    is_unserved: bool,
 }
 
 impl<K> KindState<K>
@@ -338,6 +348,7 @@ where
         let why = if let watcher::Error::InitialListFailed(kube::Error::Api(status)) = error {
             // A cluster that does not serve the kind has no such objects.
             if status.code == 404 && self.current.is_none() {
+                self.is_unserved = true;
                 return Some(Ok(Vec::new()));
             }
             is_forbidden = status.code == 403;
@@ -385,6 +396,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::auth::test_client::{client, failure};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_kind_that_is_not_served_counts_as_empty_and_is_asked_for_once_a_minute() {
+        let (client, calls) = client(async |_| failure(404, "NotFound"));
+        let kind = CheckKind::MutatingPolicy;
+        let mut updates = watch_kind::<mutating::PolicyV1beta1>(&client, "g", kind, policy);
+        let first = tokio::time::timeout(Duration::from_secs(1), updates.next()).await;
+        assert!(first.unwrap().unwrap().unwrap().is_empty());
+
+        let ten_minutes = tokio::time::sleep(Duration::from_secs(610));
+        updates.take_until(ten_minutes).count().await;
+        assert_eq!(calls.count(), 11);
+    }
 
     #[tokio::test]
     async fn an_unreadable_object_makes_its_kind_unlisted_until_it_is_deleted() {
@@ -398,6 +423,7 @@ mod tests {
             current: Some(BTreeMap::new()),
             listing: BTreeMap::new(),
             is_failing: false,
+            is_unserved: false,
         };
         let applied = state
             .handle(Ok(Event::Apply(object.clone().decode())))
