@@ -60,7 +60,8 @@ class Closed(Limit):
         elapsed = now - self._hits[0].at if self._hits else 0
         is_closed = self._start <= elapsed < self._end
         # A control request has no number, and is refused only if all pages are.
-        number = int(visit.path.rpartition("/")[2]) if visit.path.count("/") > 1 else 1
+        name = visit.path.removeprefix("/")
+        number = int(name) if name.isdecimal() else 1
         is_in_section = number % self._every == 0
         return FORBIDDEN if is_closed and is_in_section and visit.address in CHEAP_EXITS else None
 
