@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// The memory allocator. In a large pool, glibc's keeps much of the memory that is freed between long-lived objects.
+/// The memory allocator. With thousands of proxies, the operator needs less memory with it than with glibc's.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -95,7 +95,7 @@ impl Bench<'_> {
 
         self.wait_until("lease-apiserver to write no more leases", async || {
             self.env.clock.sleep(QUIET_PERIOD).await;
-            self.leases_rest().await
+            self.leases_are_unchanged().await
         })
         .await?;
         let latest = self.list_first_lease().await?;
@@ -148,13 +148,13 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Whether no lease changes for [`QUIET_PERIOD`]. The store's revision does not tell that, because each new latency
-    /// of a proxy raises it too.
+    /// Watches the leases for [`QUIET_PERIOD`], and returns whether none has changed. Comparing the resourceVersions of two
+    /// lists would not work, because writes to ProxyEndpoints raise them too.
     #[expect(
         clippy::disallowed_methods,
         reason = "an unreadable lease should fail the benchmark"
     )]
-    async fn leases_rest(&self) -> Result<bool> {
+    async fn leases_are_unchanged(&self) -> Result<bool> {
         let leases = Api::<ProxyLease>::namespaced(self.env.client.clone(), NAMESPACE);
         let revision = self.list_first_lease().await?.resource_version;
         let params = WatchParams::default()

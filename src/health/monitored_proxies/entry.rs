@@ -20,7 +20,7 @@ use crate::health::types::{HealthVerdict, MonitoredProxy};
 
 /// The state of one proxy.
 pub(super) struct Entry {
-    /// The probes and the task for the lists share it.
+    /// The settings, which are shared with running probes and with the task that sends lists of logins.
     pub(super) proxy: Arc<MonitoredProxy>,
     pub(super) pool: Option<String>,
     pub(super) history: ProbeHistory,

@@ -30,8 +30,8 @@ use super::webhook::Webhook;
 
 /// The number of objects in a page of a list. Policies can be large, and most are dropped at once.
 const PAGE_SIZE: u32 = 100;
-/// The time after which a kind that the cluster does not serve is asked for again. Most clusters lack a version of the
-/// mutating policies, and kube repeats a failed list about every second.
+/// The wait before a kind is listed again after a 404. Most clusters do not serve both API versions of
+/// MutatingAdmissionPolicy, and kube's watcher would retry the missing one about every second.
 const UNSERVED_PAUSE: Duration = Duration::from_mins(1);
 
 /// The policies and webhooks that check requests, in the order of their names.
@@ -254,7 +254,7 @@ struct KindState<K> {
     listing: ByName,
     /// Whether the current failure of the watch has been logged.
     is_failing: bool,
-    /// Whether the last list has shown that the cluster does not serve the kind.
+    /// Whether the last list request got 404, which means that the cluster does not serve the kind.
     is_unserved: bool,
 }
 
