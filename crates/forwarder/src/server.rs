@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use crate::destination::CONTROL_HOST;
 use crate::fleet::{self, Fleet};
-use crate::log::Log;
+use crate::log::{Log, Sink};
 use crate::monitor::{Metrics, Monitor};
 use crate::{Config, Error, inbound, refusal};
 
@@ -143,18 +143,35 @@ fn require_loopback(address: SocketAddr) -> Result<(), Error> {
 ///
 /// It raises the soft limit of open files of the process.
 pub async fn serve<T>(
-    mut config: Config,
+    config: Config,
     client: kube::Client,
     namespace: &str,
     ports: Vec<Port>,
     warn: impl Fn(&str) + Send + Sync + 'static,
     stop: impl Future<Output = T>,
 ) -> T {
+    let (fleet, mut tasks) = start(config, client, namespace, ports, Arc::new(warn));
+    let stopped = stop.await;
+    tasks.shutdown().await;
+    fleet.close().await;
+    stopped
+}
+
+/// Starts the tasks that accept connections and keep the leases.
+///
+/// It is neither generic nor async, because these tasks would then be compiled with the caller, which is optimised for size.
+fn start(
+    mut config: Config,
+    client: kube::Client,
+    namespace: &str,
+    ports: Vec<Port>,
+    warn: Sink,
+) -> (Arc<Fleet>, JoinSet<()>) {
     config.max_connections = allow_connections(config.max_connections);
     let served = Arc::new(Semaphore::new(config.max_connections));
     let refused = Arc::new(Semaphore::new(MAX_REFUSALS));
     let clock = SystemClock::shared();
-    let log = Arc::new(Log::new(Arc::new(warn), Arc::clone(&clock)));
+    let log = Arc::new(Log::new(warn, Arc::clone(&clock)));
     let has_metrics = ports.iter().any(|port| port.service == Service::Metrics);
     let metrics = has_metrics.then(Metrics::new).and_then(|metrics| {
         let warn = |error: &_| log.warn_once(&format!("there are no metrics: {error}"));
@@ -174,10 +191,7 @@ pub async fn serve<T>(
         })
         .collect();
     tasks.spawn(fleet::run(Arc::clone(&fleet)).map(|never| match never {}));
-    let stopped = stop.await;
-    tasks.shutdown().await;
-    fleet.close().await;
-    stopped
+    (fleet, tasks)
 }
 
 /// Raises the limit of open files, and returns how many connections it allows. Each needs two files.
