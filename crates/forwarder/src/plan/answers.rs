@@ -58,6 +58,7 @@ impl State {
             status,
             site: site.map(str::to_owned),
             pace: None,
+            pause_ends_at: None,
             is_detour: request.purpose == Purpose::Detour && !serves_all,
             backoff: request.backoff,
             replaces: request.replaces,

@@ -126,11 +126,14 @@ impl Route {
 
 /// Returns how many requests of one crawl a lease takes at a time, unless the user has chosen that.
 pub(super) fn count_places(lease: &Lease, now: Duration) -> usize {
-    match lease.pace {
-        _ if !lease.is_working() => 1,
-        Some(pace) if !pace.interval.is_zero() => PLACES_WITH_RATE,
-        Some(pace) if now < pace.stopped_until + RECOVERY => 1,
-        Some(_) | None => PLACES,
+    if !lease.is_working() {
+        1
+    } else if lease.pace.is_some_and(|pace| !pace.interval.is_zero()) {
+        PLACES_WITH_RATE
+    } else if lease.pause_ends_at.is_some_and(|end| now < end + RECOVERY) {
+        1
+    } else {
+        PLACES
     }
 }
 

@@ -114,6 +114,8 @@ pub(super) struct Lease {
     pub(super) site: Option<String>,
     /// When its next turn comes. It is set while a rate or a pause holds back the connections to its site.
     pub(super) pace: Option<Outlook>,
+    /// The end of its last pause without a rate. It is kept here because `pace` ends with the first success.
+    pub(super) pause_ends_at: Option<Duration>,
     /// A *detour* is a further lease of a session, for one site that the exit of the session may not be used for.
     pub(super) is_detour: bool,
     /// Whether it was taken only to spread the connections over more exits.

@@ -141,6 +141,9 @@ impl State {
             return;
         };
         lease.pace = pace;
+        if let Some(pace) = pace.filter(|pace| pace.interval.is_zero()) {
+            lease.pause_ends_at = Some(pace.stopped_until);
+        }
         if let Some(route) = self.routes.get_mut(route_id) {
             let mut leases = route.leases.iter().filter_map(|id| self.leases.get(id));
             route.is_paced = leases.any(|(_, lease)| lease.pace.is_some());

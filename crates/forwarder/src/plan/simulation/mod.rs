@@ -545,19 +545,21 @@ fn connections_avoid_an_exit_that_pauses() {
 #[test]
 fn an_exit_takes_one_request_at_a_time_for_a_second_after_its_pause() {
     let mut world = paced_crawl(RateFor::EachExit);
-    let (_, lease) = world.forwarders[0]
-        .state
-        .leases
-        .values_mut()
-        .next()
-        .unwrap();
+    let state = &mut world.forwarders[0].state;
+    let (&id, (_, lease)) = state.leases.iter_mut().next().unwrap();
     lease.has_worked = true;
-    lease.pace = Some(Outlook {
+    let pause = Outlook {
         stopped_until: world.now,
         ..Outlook::default()
-    });
-    let places = [999, 1000].map(|ms| count_places(lease, world.now + Duration::from_millis(ms)));
-    assert_eq!(places, [1, 4]);
+    };
+    // The first success ends the pace, unless the server has sent one.
+    for pace in [Some(pause), None] {
+        state.update_pace(id, pace);
+        let (_, lease) = &state.leases[&id];
+        let places =
+            [999, 1000].map(|ms| count_places(lease, world.now + Duration::from_millis(ms)));
+        assert_eq!(places, [1, 4]);
+    }
 }
 
 /// Two of ten leases must wait a second after a refusal, and the others are free now. A retry prefers the waiting
