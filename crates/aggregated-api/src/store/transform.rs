@@ -2,19 +2,19 @@
 
 pub mod encryption;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 
+use super::pages::read_pages;
 use super::{
     Batch, Compare, Error, Event, Listing, MAX_OPERATIONS, Op, Outcome, Record, Revision,
     RevisionTime, Store, limits,
 };
 
-/// How many records [`TransformedStore::rewrite_stale`] reads at a time.
-const RECORDS_PER_READ: usize = 500;
 /// How many values [`TransformedStore::rewrite_stale`] writes concurrently.
 const CONCURRENT_WRITES: usize = 64;
 
@@ -70,16 +70,10 @@ impl TransformedStore {
     /// The store fails.
     pub async fn rewrite_stale(&self) -> Result<usize, Error> {
         let mut rewritten = 0;
-        let mut from: Option<String> = None;
-        loop {
-            let page = self
-                .inner
-                .list("", None, from.as_deref(), Some(RECORDS_PER_READ))
-                .await?;
-            // The next page begins at the smallest key after the last one.
-            from = page.records.last().map(|last| format!("{}\0", last.key));
+        let mut pages = pin!(read_pages(&*self.inner, "", None));
+        while let Some(records) = pages.try_next().await? {
             let mut stale = Vec::new();
-            for record in page.records {
+            for record in records {
                 let restored = self
                     .transformer
                     .transform_from_storage(&record.key, record.value)?;
@@ -96,10 +90,8 @@ impl TransformedStore {
                     self.txn(vec![unchanged], vec![put]).await.map(drop)
                 })
                 .await?;
-            if !page.more {
-                return Ok(rewritten);
-            }
         }
+        Ok(rewritten)
     }
 }
 

@@ -173,7 +173,7 @@ impl NextStep {
     }
 
     /// A user who cannot check the operator must not be told that the proxy works now.
-    pub(super) fn unless_operator_is_down(self) -> Self {
+    pub(super) fn for_unchecked_operator(self) -> Self {
         if !self.has_nothing_to_do() {
             return self;
         }

@@ -133,12 +133,11 @@ fn or_none(what: &str, value: Option<String>) -> String {
 impl ProxyState {
     /// Adds the findings about the servers, which come before all others.
     pub(super) fn with_servers(mut self, servers: Vec<Finding>) -> Self {
-        if is_operator_down(&servers) {
-            mark_last_known(&mut self.findings);
-        }
         self.next = NextStep::for_dead_server(&servers).unwrap_or(self.next);
-        if is_status_outdated(&servers).is_none() {
-            self.next = self.next.unless_operator_is_down();
+        match is_status_outdated(&servers) {
+            Some(true) => mark_last_known(&mut self.findings),
+            Some(false) => {},
+            None => self.next = self.next.for_unchecked_operator(),
         }
         self.findings.splice(..0, servers);
         self
