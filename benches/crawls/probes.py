@@ -13,14 +13,14 @@ import time
 from pathlib import Path
 
 from crawling.system import kubectl
-from crawling.vendor_pools import DAY_SECONDS, Meter, create_pool, created_pool, estimated_bytes, px
+from crawling.vendor_pools import DAY_SECONDS, Meter, created_pool, estimated_bytes, px
 from crawling.web import Web, _read, self_signed
 
 from . import RESULTS
 
 #: The dollars for a gigabyte.
 PRICE = 4
-#: The most dollars that the probes of a new pool should cost in a day.
+#: The most dollars that the probes of a pool with default settings should cost in a day.
 GOAL = 0.5
 #: The length of the measurement, which is four of the usual intervals between probes.
 IDLE_SECONDS = 120
@@ -46,17 +46,17 @@ def start_target(web: Web) -> str:
     return f"https://127.0.0.1:{web._listen(serve, '127.0.0.1', tls)}/"
 
 
-def measure(web: Web, name: str, size: int, *, is_new: bool) -> tuple[float, float]:
+def measure(web: Web, name: str, size: int, *, is_default: bool) -> tuple[float, float]:
     """Creates a pool of `size` proxies, and returns the estimated and the measured dollars for a day of its probes.
 
-    A new pool has its price from the start. Otherwise the price is added to a pool that exists already.
+    Unless the pool has default settings, its healthy proxies are probed every 30 seconds.
     """
     meter = Meter(web, web.sessions)
-    price = f"--price-per-gb={PRICE}"
-    flags = [f"--probe-url={start_target(web)}", "--timeout=0", *([price] if is_new else [])]
+    flags = [f"--probe-url={start_target(web)}", "--timeout=0", f"--price-per-gb={PRICE}"]
     with created_pool(name, meter.lines(size), *flags):
-        if not is_new:
-            create_pool(name, meter.lines(size), price, "--timeout=0")
+        if not is_default:
+            frequent = {"spec": {"template": {"spec": {"healthCheck": {"healthyIntervalSeconds": 30}}}}}
+            kubectl("patch", f"proxypool/{name}", "--type=merge", f"--patch={json.dumps(frequent)}")
         # On a busy machine, some of the first probes time out, so `pool create` could end before all lines work.
         kubectl("wait", f"--for=jsonpath={{.status.readyReplicas}}={size}", "--timeout=20m", f"proxypool/{name}")
         output = px("top", f"--pool={name}")
@@ -65,12 +65,11 @@ def measure(web: Web, name: str, size: int, *, is_new: bool) -> tuple[float, flo
         time.sleep(IDLE_SECONDS)
         daily = (meter.bytes - before) * DAY_SECONDS / IDLE_SECONDS
         print(f"{name}: {one_probe} bytes for a probe, and {meter.bytes - before} in {IDLE_SECONDS} idle seconds")
-        # A pool with a price probes its healthy proxies only every few hours. The measurement misses that,
-        # so it is added here.
-        of_member = "jsonpath={.items[0].spec.healthCheck.healthyIntervalSeconds}"
-        healthy_interval = kubectl("get", "proxies", f"--selector=crawl.example.com/pool={name}", "-o", of_member)
-        if healthy_interval:
-            daily += size * one_probe * DAY_SECONDS / int(healthy_interval)
+        if is_default:
+            # Healthy proxies are probed only every few hours. The measurement misses that, so it is added here.
+            of_member = "jsonpath={.items[0].spec.healthCheck.healthyIntervalSeconds}"
+            interval = kubectl("get", "proxies", f"--selector=crawl.example.com/pool={name}", "-o", of_member)
+            daily += size * one_probe * DAY_SECONDS / int(interval)
     return estimated_bytes(output, name) * PRICE / 1e9, daily * PRICE / 1e9
 
 
@@ -85,13 +84,13 @@ def row(name: str, ours: float, peer: float, peer_name: str, *, goal: str, is_me
 def main() -> None:
     rows = []
     with Web() as web:
-        for name, size in {"existing-100": 100, "new-1000": 1000}.items():
-            is_new = name.startswith("new-")
-            estimated, measured = measure(web, name, size, is_new=is_new)
+        for name, size in {"frequent-100": 100, "default-1000": 1000}.items():
+            is_default = name.startswith("default-")
+            estimated, measured = measure(web, name, size, is_default=is_default)
             print(f"{name}: a day costs {measured:.2f}, and the estimate is {estimated:.2f}", flush=True)
             is_close = measured / 2 <= estimated <= 2 * measured
             rows.append(row(f"{name}: estimate", estimated, measured, "measured", goal="0.5 to 2", is_met=is_close))
-            if is_new:
+            if is_default:
                 rows.append(row(f"{name}: cost", measured, GOAL, "goal", goal="<= 1", is_met=measured <= GOAL))
     RESULTS.mkdir(parents=True, exist_ok=True)
     (RESULTS / "idle-probes.json").write_text(json.dumps(rows, indent=2))
