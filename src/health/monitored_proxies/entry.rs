@@ -138,7 +138,11 @@ impl Entry {
         let was_skipping = self.skips_until.is_some();
         self.skips_until = None;
         if outcome.failure().is_none() && self.history.verdict().healthy == Some(true) {
-            self.skips_until = Some(now + Duration::from_secs(seconds.into()));
+            // Probes start in fixed rounds, and `now` is after the start. This picks the round that is nearest to the wanted time.
+            let half_round =
+                Duration::from_secs(self.proxy.health_check.interval_seconds.into()) / 2;
+            let wanted = now + Duration::from_secs(seconds.into());
+            self.skips_until = Some(wanted.saturating_sub(half_round));
             failures.clear(&self.pool_key());
         } else if was_skipping {
             failures.add(self.pool_key());

@@ -129,7 +129,7 @@ impl Vendor {
     async fn with_rare_probes() -> Self {
         let mut vendor = Self::new().await;
         for line in &mut vendor.lines {
-            line.health_check.healthy_interval_seconds = Some(290);
+            line.health_check.healthy_interval_seconds = Some(300);
         }
         vendor.upsert().await;
         vendor.rounds(1).await;
@@ -265,7 +265,7 @@ async fn a_line_that_is_really_refused_becomes_unhealthy_while_others_carry_traf
     }
 }
 
-/// `healthyIntervalSeconds` is 290, so nine rounds have no probe, and the tenth has one for each line. Any new
+/// `healthyIntervalSeconds` is 300, so nine rounds have no probe, and the tenth has one for each line. Any new
 /// number of errors, except 0, causes one probe of that line.
 #[tokio::test]
 async fn healthy_lines_are_probed_rarely_and_once_after_each_change_of_their_errors() {
@@ -277,6 +277,20 @@ async fn healthy_lines_are_probed_rarely_and_once_after_each_change_of_their_err
         vendor.report_errors("busy", errors);
         assert_eq!(vendor.count_probes(2).await, probes, "{errors} errors");
     }
+}
+
+#[tokio::test]
+async fn a_probe_that_ends_late_does_not_delay_the_next_by_a_round() {
+    let vendor = Vendor::with_rare_probes().await;
+    let harness = &vendor.harness;
+    // The tenth round ends a second late, and the next one is on time again.
+    assert_eq!(vendor.count_probes(9).await, 0);
+    for seconds in [31, 29] {
+        harness.clock.advance(Duration::from_secs(seconds));
+        vendor.settle().await;
+    }
+    assert_eq!(vendor.count_probes(8).await, 0);
+    assert_eq!(vendor.count_probes(1).await, 3);
 }
 
 /// The reported errors cause a probe of `busy`. It fails, so that line alone is probed in each of three rounds.
