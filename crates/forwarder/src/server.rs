@@ -159,7 +159,8 @@ pub async fn serve<T>(
 
 /// Starts the tasks that accept connections and keep the leases.
 ///
-/// It is neither generic nor async, because these tasks would then be compiled with the caller, which is optimised for size.
+/// Keep this function non-generic and synchronous. Otherwise rustc compiles the tasks as part of `kubectl-px`, whose
+/// `opt-level = "s"` makes them slower.
 fn start(
     mut config: Config,
     client: kube::Client,

@@ -138,7 +138,8 @@ impl Entry {
         let was_skipping = self.skips_until.is_some();
         self.skips_until = None;
         if outcome.failure().is_none() && self.history.verdict().healthy == Some(true) {
-            // Probes start in fixed rounds, and `now` is after the start. This picks the round that is nearest to the wanted time.
+            // A probe can start only once in each `intervalSeconds`, and `now` is a little later than such a start. Without
+            // the margin of half an interval, the probe that is due just before `wanted` would be skipped too.
             let half_round =
                 Duration::from_secs(self.proxy.health_check.interval_seconds.into()) / 2;
             let wanted = now + Duration::from_secs(seconds.into());

@@ -114,7 +114,8 @@ pub(super) struct Lease {
     pub(super) site: Option<String>,
     /// When its next turn comes. It is set while a rate or a pause holds back the connections to its site.
     pub(super) pace: Option<Outlook>,
-    /// The end of its last pause without a rate. It is kept here because `pace` ends with the first success.
+    /// When its latest pause ends or has ended, unless a rate limit applied. `pace` has that time too, but becomes `None`
+    /// as soon as a request succeeds.
     pub(super) pause_ends_at: Option<Duration>,
     /// A *detour* is a further lease of a session, for one site that the exit of the session may not be used for.
     pub(super) is_detour: bool,
