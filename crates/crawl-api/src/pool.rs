@@ -27,7 +27,7 @@ use crate::usage::Money;
 use crate::{conditions, names};
 
 /// The default `healthyIntervalSeconds` of External members whose traffic has a price. 1,000 idle
-/// proxies then need about 60 MB a day.
+/// proxies then need about 85 MB a day.
 pub const PRICED_HEALTHY_INTERVAL_SECONDS: u32 = 7200;
 
 /// Which of the free proxies a lease gets.
