@@ -56,6 +56,12 @@ pub(super) enum LastResponse {
     Other,
 }
 
+impl LastResponse {
+    fn is_busy(self) -> bool {
+        matches!(self, Self::RateLimit | Self::Unavailable)
+    }
+}
+
 /// The failures of a host since its last success.
 #[derive(Debug, Default)]
 pub(crate) struct HostStreak {
@@ -64,6 +70,8 @@ pub(crate) struct HostStreak {
     pages: u32,
     time: Stopwatch,
     pub(super) last_response: LastResponse,
+    /// How many more of its responses have said that the host is busy than have said something else.
+    busy_lead: u32,
 }
 
 impl HostStreak {
@@ -76,10 +84,7 @@ impl HostStreak {
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        matches!(
-            self.last_response,
-            LastResponse::RateLimit | LastResponse::Unavailable
-        )
+        self.last_response.is_busy()
     }
 }
 
@@ -151,7 +156,7 @@ impl Breaker {
             if attempt.host_has_worked {
                 self.note_success(Success::Elsewhere);
             }
-            self.streak.last_response = self.classify(attempt);
+            self.note_response(self.classify(attempt));
         }
         self.start_seconds = START_SECONDS / f64::from(1 + attempt.dead_hosts);
         if self.probes.is_none() && self.should_trip() {
@@ -194,6 +199,18 @@ impl Breaker {
         };
         probes.since = failed.ended;
         probes.next_at = failed.ended + delay;
+    }
+
+    fn note_response(&mut self, response: LastResponse) {
+        let streak = &mut self.streak;
+        if response.is_busy() {
+            streak.busy_lead += 1;
+        } else if streak.busy_lead > 0 && self.success != Success::Page {
+            // An outage has used up the host's time to start, so a single banned exit would now make it count as down.
+            streak.busy_lead -= 1;
+            return;
+        }
+        streak.last_response = response;
     }
 
     /// Returns what a failed response says about the host's chance to recover.

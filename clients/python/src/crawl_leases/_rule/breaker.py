@@ -61,6 +61,9 @@ class LastResponse(Enum):
     OTHER = auto()
 
 
+_BUSY = (LastResponse.RATE_LIMIT, LastResponse.UNAVAILABLE)
+
+
 @dataclass
 class HostStreak:
     """The failures of a host since its last success."""
@@ -70,6 +73,8 @@ class HostStreak:
     pages: int = 0
     time: Stopwatch = field(default_factory=Stopwatch)
     last_response: LastResponse = LastResponse.NONE
+    #: How many more of its responses have said that the host is busy than have said something else.
+    busy_lead: int = 0
 
     @property
     def has_responded(self) -> bool:
@@ -77,7 +82,7 @@ class HostStreak:
 
     @property
     def is_busy(self) -> bool:
-        return self.last_response in (LastResponse.RATE_LIMIT, LastResponse.UNAVAILABLE)
+        return self.last_response in _BUSY
 
 
 @dataclass
@@ -126,7 +131,7 @@ class Breaker:
             # The server's knowledge counts only for an origin that answers. Any other may be a closed port.
             if attempt.host_has_worked:
                 self.note_success(Success.ELSEWHERE)
-            streak.last_response = self._classify(attempt)
+            self._note_response(self._classify(attempt))
         self._start_seconds = START_SECONDS / (1 + attempt.dead_hosts)
         if self._probes is None and self._should_trip():
             self._probes = _Probes(attempt.started)
@@ -154,6 +159,16 @@ class Breaker:
         delay = PAUSED_PROBE_SECONDS if pauses_exit else max(backoff(probes.failures + 2), failed.asked_pause)
         probes.since = failed.ended
         probes.next_at = failed.ended + delay
+
+    def _note_response(self, response: LastResponse) -> None:
+        streak = self.streak
+        if response in _BUSY:
+            streak.busy_lead += 1
+        elif streak.busy_lead and self.success is not Success.PAGE:
+            # An outage has used up the host's time to start, so a single banned exit would now make it count as down.
+            streak.busy_lead -= 1
+            return
+        streak.last_response = response
 
     def _classify(self, attempt: Attempt) -> LastResponse:
         if attempt.is_block:
