@@ -36,9 +36,8 @@ from crawl_leases.playwright import alease_context, lease_context
 
 pytestmark = pytest.mark.group("browsers")
 
-#: The number of pages that share files. The figure in benches/README.md was measured with BROWSER_PAGES=200. If that
-#: variable is set, the pages load only one script.
-PAGES = int(os.environ.get("BROWSER_PAGES", "8"))
+#: The number of pages that share files.
+PAGES = 8
 BLOCKS = {block["name"]: block for block in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
 #: The script that the pages share. It is not UTF-8, so a cache that decodes it would change it.
 SCRIPT = b"document.title = '\xe9t\xe9'; //" + os.urandom(200_000).hex().encode()
@@ -271,7 +270,6 @@ def test_the_pages_of_a_browser_share_a_script_and_all_their_bytes_count(browser
             with context.new_page() as page:
                 page.goto(url)
                 assert page.title() == "été"
-    print("downloads:", downloads(shop, "/app.js"), "bytes:", shop.bytes.total(), "counted:", usage(shop)["bytes"])
     assert downloads(shop, "/app.js") == {shop.addresses()[0]: 1}
     assert usage(shop)["bytes"] == pytest.approx(shop.bytes.total(), rel=0.05)
     assert usage(shop)["pages"] == PAGES
@@ -393,9 +391,6 @@ def test_pages_of_a_browser_share_only_public_files_and_only_on_one_exit_in_node
         "/cookie.js": FOR_A_YEAR | {"Set-Cookie": "seen=1"},
         "/vary.js": FOR_A_YEAR | {"Vary": "Cookie"},
     }
-    if "BROWSER_PAGES" in os.environ:
-        shared = {"/app.js": FOR_A_YEAR}
-        personal = {}
     share_files(shop, shared | personal)
     is_crawler = program is NODE_CRAWLER
     check = 'assert.equal(await page.title(), "été");'
@@ -403,7 +398,6 @@ def test_pages_of_a_browser_share_only_public_files_and_only_on_one_exit_in_node
         # Each page appends a "1" to its local storage, so a single one shows that it has begun empty.
         check += 'assert.equal(await page.evaluate("localStorage.visits = (localStorage.visits ?? ``) + 1"), "1");'
     run_in_node(program, pages(shop.https, PAGES), check)
-    print("downloads:", downloads(shop, "/app.js"))
 
     # The crawler loads two pages at a time, which may both miss the file.
     most_downloads_per_exit = 2 if is_crawler else 1
