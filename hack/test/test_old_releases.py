@@ -9,8 +9,6 @@ import pytest
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 PAGES_WITH_HISTORY = {"CHANGELOG.md", "docs/operate/upgrade.md"}
-#: These pages still have figures that earlier releases have measured. The test fails when one of them has no more.
-PAGES_WITH_OLD_FIGURES = {"benches/README.md", "docs/reference/results.md"}
 
 
 def earlier_releases() -> set[str]:
@@ -44,4 +42,4 @@ def test_no_other_page_names_an_earlier_release() -> None:
     pages = set(subprocess.check_output(command, cwd=REPOSITORY, text=True).splitlines())
     named = {page: versions_in((REPOSITORY / page).read_text()) & releases for page in pages - PAGES_WITH_HISTORY}
     found = {page: versions for page, versions in named.items() if versions}
-    assert found.keys() == PAGES_WITH_OLD_FIGURES, f"only docs/operate/upgrade.md may name an earlier release: {found}"
+    assert not found, f"only docs/operate/upgrade.md may name an earlier release: {found}"
