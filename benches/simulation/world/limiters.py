@@ -101,6 +101,8 @@ class LimitedWebsite(Website):
         A refusal takes `refusal_seconds`, unless a model stands in for a real limiter, which has its own delay.
         """
         super().__init__(front)
+        #: Flask-Limiter counts each route by itself, so the pages do not use up the front page's limit.
+        self._spares_front_page = isinstance(kind.limit, partial) and kind.limit.func is limiters.FlaskLimiter
         # The kind names a real limiter as a `partial` of its class. The model gets the same arguments.
         if isinstance(kind.limit, partial) and kind.limit.func in MODELS:
             self.limit = MODELS[kind.limit.func](*kind.limit.args, **kind.limit.keywords)
@@ -128,7 +130,8 @@ class LimitedWebsite(Website):
             await asyncio.sleep(self._hooks.latency(exit))
         except ConnectionResetError:
             raise NoResponse("the exit has cut the connection") from None
-        refusal = self._hooks.policy(web.Visit(exit, request.method, request.path, request.headers, b""))
+        visit = web.Visit(exit, request.method, request.path, request.headers, b"")
+        refusal = None if self._spares_front_page and request.path == "/" else self._hooks.policy(visit)
         if refusal is None:
             return await super().respond(request, exit)
         await asyncio.sleep(self._refusal_seconds)

@@ -20,6 +20,8 @@ from .table import TABLE, Decision, Finding, Owner, Retry, Row
 
 #: In a crawl with dead hosts, an attempt counts twice if it has had no response for this number of seconds.
 SLOW_SECONDS = 5.0
+#: If this many pages have begun to fail since one last came, the cause is hardly that all of them are bad.
+LIMITED_PAGES = 6
 #: The consecutive failures through a gateway that cause a control request.
 GATEWAY_SUSPECT_STREAK = 16
 
@@ -218,11 +220,17 @@ class Retries:
         """Whether the exit is at fault even without a control request."""
         if attempt.is_pausing:
             return True
-        if self._tries or attempt.was_redirected or attempt.is_gateway:
-            return False  # A retry may be the fault of the page.
+        if attempt.was_redirected or attempt.is_gateway:
+            return False
+        # A retry may be the fault of the page.
+        is_first_try = not self._tries
+        is_blamed = host.exit(attempt.exit).is_blamed
         if attempt.kind is Kind.RATE_LIMITED:
-            return attempt.retry_after <= MAX_PAUSE  # One page may ask everybody to wait for an hour.
-        return host.exit(attempt.exit).is_blamed and host.bad_status is None
+            # No control request shows that a limit has ended, because many limiters count each route by itself.
+            is_still_limited = is_blamed and host.failed_pages >= LIMITED_PAGES
+            # One page may ask everybody to wait for an hour.
+            return (is_first_try or is_still_limited) and attempt.retry_after <= MAX_PAUSE
+        return is_first_try and is_blamed and host.bad_status is None
 
     def _record(self, host: Host, attempt: Attempt, control: Attempt | None) -> None:
         """Adds the attempt and its control request to the counts of the page and of the host."""

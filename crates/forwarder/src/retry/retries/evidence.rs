@@ -10,6 +10,8 @@ use crate::retry::host::Host;
 
 /// The length of a streak through a gateway that causes a control request.
 const GATEWAY_SUSPECT_STREAK: u32 = 16;
+/// If this many pages have begun to fail since one last came, the cause is hardly that all of them are bad.
+const LIMITED_PAGES: u32 = 6;
 
 /// What the earlier attempts and the control request say about a failed attempt.
 #[derive(Clone, Copy)]
@@ -123,14 +125,20 @@ impl Retries {
         if attempt.is_pausing {
             return true;
         }
-        if self.tries > 0 || attempt.was_redirected || attempt.is_gateway {
-            return false; // A retry may be the fault of the page.
+        if attempt.was_redirected || attempt.is_gateway {
+            return false;
         }
+        // A retry may be the fault of the page.
+        let is_first_try = self.tries == 0;
+        let is_blamed = host.exit(&attempt.exit).is_blamed();
         if attempt.kind == Kind::RateLimited {
-            return attempt.retry_after <= MAX_PAUSE; // One page may ask everybody to wait for an hour.
+            // No control request shows that a limit has ended, because many limiters count each route by itself.
+            let is_still_limited = is_blamed && host.failed_pages >= LIMITED_PAGES;
+            // One page may ask everybody to wait for an hour.
+            return (is_first_try || is_still_limited) && attempt.retry_after <= MAX_PAUSE;
         }
         // An exit that is blamed already is blamed again, unless the host is known to have bad pages.
-        host.exit(&attempt.exit).is_blamed() && host.bad_status.is_none()
+        is_first_try && is_blamed && host.bad_status.is_none()
     }
 }
 
