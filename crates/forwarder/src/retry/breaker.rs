@@ -70,7 +70,7 @@ pub(crate) struct HostStreak {
     pages: u32,
     time: Stopwatch,
     pub(super) last_response: LastResponse,
-    /// How many more of its responses have said that the host is busy than have said something else.
+    /// Its responses with 429 or 503, minus the other responses that were ignored because of them.
     busy_lead: u32,
 }
 
@@ -206,7 +206,7 @@ impl Breaker {
         if response.is_busy() {
             streak.busy_lead += 1;
         } else if streak.busy_lead > 0 && self.success != Success::Page {
-            // An outage has used up the host's time to start, so a single banned exit would now make it count as down.
+            // This may be one banned exit. Recording it would cut the wait to START_SECONDS, which may be over already.
             streak.busy_lead -= 1;
             return;
         }

@@ -73,7 +73,7 @@ class HostStreak:
     pages: int = 0
     time: Stopwatch = field(default_factory=Stopwatch)
     last_response: LastResponse = LastResponse.NONE
-    #: How many more of its responses have said that the host is busy than have said something else.
+    #: Its responses with 429 or 503, minus the other responses that were ignored because of them.
     busy_lead: int = 0
 
     @property
@@ -165,7 +165,7 @@ class Breaker:
         if response in _BUSY:
             streak.busy_lead += 1
         elif streak.busy_lead and self.success is not Success.PAGE:
-            # An outage has used up the host's time to start, so a single banned exit would now make it count as down.
+            # This may be one banned exit. Recording it would cut the wait to START_SECONDS, which may be over already.
             streak.busy_lead -= 1
             return
         streak.last_response = response

@@ -20,7 +20,7 @@ from .table import TABLE, Decision, Finding, Owner, Retry, Row
 
 #: In a crawl with dead hosts, an attempt counts twice if it has had no response for this number of seconds.
 SLOW_SECONDS = 5.0
-#: If this many pages have begun to fail since one last came, the cause is hardly that all of them are bad.
+#: After this many different pages have failed in a row, a 429 is blamed on a rate limit and not on its page.
 LIMITED_PAGES = 6
 #: The consecutive failures through a gateway that cause a control request.
 GATEWAY_SUSPECT_STREAK = 16
@@ -226,9 +226,9 @@ class Retries:
         is_first_try = not self._tries
         is_blamed = host.exit(attempt.exit).is_blamed
         if attempt.kind is Kind.RATE_LIMITED:
-            # No control request shows that a limit has ended, because many limiters count each route by itself.
+            # A control request would mislead here, because many limiters have a separate counter for each route.
             is_still_limited = is_blamed and host.failed_pages >= LIMITED_PAGES
-            # One page may ask everybody to wait for an hour.
+            # A very long Retry-After may apply to this page alone, so it does not pause the exit.
             return (is_first_try or is_still_limited) and attempt.retry_after <= MAX_PAUSE
         return is_first_try and is_blamed and host.bad_status is None
 

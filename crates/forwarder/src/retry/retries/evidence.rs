@@ -10,7 +10,7 @@ use crate::retry::host::Host;
 
 /// The length of a streak through a gateway that causes a control request.
 const GATEWAY_SUSPECT_STREAK: u32 = 16;
-/// If this many pages have begun to fail since one last came, the cause is hardly that all of them are bad.
+/// After this many different pages have failed in a row, a 429 is blamed on a rate limit and not on its page.
 const LIMITED_PAGES: u32 = 6;
 
 /// What the earlier attempts and the control request say about a failed attempt.
@@ -132,9 +132,9 @@ impl Retries {
         let is_first_try = self.tries == 0;
         let is_blamed = host.exit(&attempt.exit).is_blamed();
         if attempt.kind == Kind::RateLimited {
-            // No control request shows that a limit has ended, because many limiters count each route by itself.
+            // A control request would mislead here, because many limiters have a separate counter for each route.
             let is_still_limited = is_blamed && host.failed_pages >= LIMITED_PAGES;
-            // One page may ask everybody to wait for an hour.
+            // A very long Retry-After may apply to this page alone, so it does not pause the exit.
             return (is_first_try || is_still_limited) && attempt.retry_after <= MAX_PAUSE;
         }
         // An exit that is blamed already is blamed again, unless the host is known to have bad pages.
